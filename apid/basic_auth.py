@@ -30,45 +30,45 @@ CACHE_TTL_US = (
 CACHE_MAX = 1000
 
 
-def basic_authenticator(authority: Service, by_token: Authenticate) -> Authenticate:
+def basic_authenticator(identity_service: Service, by_token: Authenticate) -> Authenticate:
     """Return an authenticator that accepts `Authorization: Basic` as well as tokens."""
     # Tokens, keyed by a hash of the submitted credentials.
-    remembered: OrderedDict[bytes, tuple[int, str]] = OrderedDict()
+    cache: OrderedDict[bytes, tuple[int, str]] = OrderedDict()
 
     async def token_of(name: str, secret: str, request: Request) -> str:
         key = hashlib.sha256(f"{name}\0{secret}".encode()).digest()
-        until_us, token = remembered.get(key, (0, ""))
-        if until_us > authority.now_us():
+        until_us, token = cache.get(key, (0, ""))
+        if until_us > identity_service.now_us():
             return token
         credential = {"id": name, "secret": secret}
-        proof = await application_credential(authority, credential, Attempt(request.peer))
-        async with authority.database.read() as db:
+        proof = await application_credential(identity_service, credential, Attempt(request.peer))
+        async with identity_service.database.read() as db:
             token = tokens.encrypt_token(
-                authority, await tokens.identity_for(authority, db, proof, Scope())
+                identity_service, await tokens.identity_for(identity_service, db, proof, Scope())
             )
-        remembered[key] = authority.now_us() + CACHE_TTL_US, token
-        while len(remembered) > CACHE_MAX:
-            remembered.popitem(last=False)
+        cache[key] = identity_service.now_us() + CACHE_TTL_US, token
+        while len(cache) > CACHE_MAX:
+            cache.popitem(last=False)
         return token
 
     async def authenticate(request: Request) -> Identity | None:
-        kind, _, coded = (request.header("authorization") or "").partition(" ")
-        if kind.lower() != "basic":
+        scheme, _, encoded = (request.header("authorization") or "").partition(" ")
+        if scheme.lower() != "basic":
             return await by_token(request)
         try:
-            name, colon, secret = base64.b64decode(coded, validate=True).decode().partition(":")
+            name, colon, secret = base64.b64decode(encoded, validate=True).decode().partition(":")
         except (binascii.Error, UnicodeDecodeError):
             raise unauthorized() from None
         if not colon or not name or "\0" in name + secret:
             raise unauthorized()
-        signer = await get_signer(authority, name)
+        signer = await get_signer(identity_service, name)
         if signer is not None:
             if not hmac.compare_digest(signer[0].encode(), secret.encode()):
                 raise unauthorized()
             if not signer[1].access_limited:
                 return signer[1]
             # Token authentication enforces the access rules.
-            token = tokens.encrypt_token(authority, signer[1])
+            token = tokens.encrypt_token(identity_service, signer[1])
         else:
             try:
                 token = await token_of(name, secret, request)

@@ -42,27 +42,27 @@ class ControlPlane(NamedTuple):
 
 
 async def compose(
-    authority: Service, remote: Remote, installation: Installation, config: Config
+    identity_service: Service, remote: Remote, installation: Installation, config: Config
 ) -> ControlPlane:
     """Migrate the tables of all services and assemble the control plane.
 
     The caller must run the returned `loops`.
     """
-    local, callbacks = InProcessClient(), Callbacks()
-    network_service = await network.open_networks(authority, installation, config, callbacks)
-    image_service = await image.open_images(authority, remote, installation, config, callbacks)
+    apps_client, callbacks = InProcessClient(), Callbacks()
+    network_service = await network.open_networks(identity_service, installation, config, callbacks)
+    image_service = await image.open_images(identity_service, remote, installation, config, callbacks)
     image_api = ImageAPI(image_service.library)
     block_service = await block_storage.open_block_storage(
-        authority, remote, installation, config, image_api, callbacks
+        identity_service, remote, installation, config, image_api, callbacks
     )
-    below = compute.ComputeDependencies(
-        network_service.api, block_service.api, image_api, local, callbacks
+    dependencies = compute.ComputeDependencies(
+        network_service.api, block_service.api, image_api, apps_client, callbacks
     )
-    compute_service = await compute.open_compute(authority, remote, installation, config, below)
-    stack_service = await orchestration.open_stacks(authority, installation, config, local)
-    telemetry = await meters.open_meters(authority, remote, installation, config, local)
+    compute_service = await compute.open_compute(identity_service, remote, installation, config, dependencies)
+    stack_service = await orchestration.open_stacks(identity_service, installation, config, apps_client)
+    telemetry = await meters.open_meters(identity_service, remote, installation, config, apps_client)
     apps = [
-        create_app(authority, api_url(config)),
+        create_app(identity_service, api_url(config)),
         image_service.app,
         block_service.app,
         network_service.app,
@@ -70,12 +70,12 @@ async def compose(
         compute_service.placement,
         stack_service.app,
         stack_service.query_app,
-        *open_iam(authority, installation, config),
+        *open_iam(identity_service, installation, config),
         *telemetry.apps,
     ]
-    local.add(*apps)
+    apps_client.add(*apps)
     loops = [
-        lambda: purge.run_forever(authority),
+        lambda: purge.run_forever(identity_service),
         image_service.worker.run_for_ever,
         block_service.worker.run_for_ever,
         lambda: stale_exports.run_forever(block_service.service),
@@ -88,6 +88,6 @@ async def compose(
         apps,
         loops,
         Checker(services),
-        ConsoleProxy(compute_service.service, authority.revoked.revoked),
+        ConsoleProxy(compute_service.service, identity_service.revoked.revoked),
         Requests(telemetry.service),
     )

@@ -38,10 +38,10 @@ class Remote(NamedTuple):
     account_of: AccountOf | None = None
 
 
-def open_chunks(authority: Service, installation: Installation, config: Config) -> Chunks:
+def open_chunks(identity_service: Service, installation: Installation, config: Config) -> Chunks:
     """Return the backup storage: the cloud's object store, or a configured target."""
     target = settings.load(installation.policy / settings.FILE).backup_target
     if target is not None:
-        return S3Chunks(authority.env, target)
+        return S3Chunks(identity_service.env, target)
     local_url = near_url(config, config.object_port)
-    return SwiftChunks(local_url, ServiceIdentity(authority.env, authority.keyring))
+    return SwiftChunks(local_url, ServiceIdentity(identity_service.env, identity_service.keyring))

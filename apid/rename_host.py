@@ -45,14 +45,14 @@ async def check_rename(db: Connection, old: str, new: str) -> None:
     table_names = await _tables(db)
     on_host = sa.or_(SERVERS.c.host == old, SERVERS.c.old_host == old), SERVERS.c.deleted_us == 0
     if SERVERS.name in table_names and await rows.count(db, SERVERS, *on_host):
-        way = "shelve them (`openstack server shelve`), and unshelve them under the new name"
-        raise Conflict("InUse", f"host {old} still has servers: {way}")
+        remedy = "shelve them (`openstack server shelve`), and unshelve them under the new name"
+        raise Conflict("InUse", f"host {old} still has servers: {remedy}")
     if ATTACHMENTS.name in table_names and await rows.count(
         db, ATTACHMENTS, ATTACHMENTS.c.host == old
     ):
         raise Conflict("InUse", f"volumes are attached to {old}: detach them first")
-    for table, column, end in _columns(table_names):
-        if await rows.count(db, table, column == new + end):
+    for table, column, suffix in _columns(table_names):
+        if await rows.count(db, table, column == new + suffix):
             raise Conflict(
                 "NameTaken", f"another host is already named {new}: choose a different name"
             )
@@ -61,8 +61,8 @@ async def check_rename(db: Connection, old: str, new: str) -> None:
 async def rename(db: Connection, old: str, new: str) -> None:
     """Rename a host in all tables. Call `check_rename` first. The operation is idempotent."""
     table_names = await _tables(db)
-    for table, column, end in _columns(table_names):
-        await db.execute(table.update().where(column == old + end).values({column: new + end}))
+    for table, column, suffix in _columns(table_names):
+        await db.execute(table.update().where(column == old + suffix).values({column: new + suffix}))
     for row in (
         await rows.fetch_all(db, sa.select(AGGREGATES)) if AGGREGATES.name in table_names else ()
     ):
@@ -94,4 +94,4 @@ def _columns(table_names: set[str]) -> list[tuple[sa.TableClause, sa.ColumnClaus
         sa.table(name, sa.column(HOST_COLUMNS[name]))
         for name in sorted(HOST_COLUMNS.keys() & table_names)
     ]
-    return [(table, table.c[0], end) for table in tables for end in ENDS.get(table.name, ("",))]
+    return [(table, table.c[0], suffix) for table in tables for suffix in ENDS.get(table.name, ("",))]

@@ -35,17 +35,17 @@ async def open_service(
     """Migrate the tables, load the in-memory state and return the identity service."""
     await migrate(database, SCHEMA)
     policy = Policy(RULES, policy_file)
-    familiar = KnownAddresses()
+    known_addresses = KnownAddresses()
     vault = Vault(keyring.directory.parent / DIRECTORY, env)
     service = Service(
         env,
         database,
         policy,
         keyring,
-        Hasher(env, familiar),
+        Hasher(env, known_addresses),
         RevocationList(),
         vault,
-        familiar,
+        known_addresses,
         OpenIdConnect(env, federation_file),
         settings.load(policy_file.with_name(settings.FILE)),
     )

@@ -31,26 +31,26 @@ def token_of(request: Request) -> str | None:
     token = request.header("x-auth-token")
     if token:
         return token
-    kind, _, bearer = (request.header("authorization") or "").partition(" ")
-    return bearer.strip() if kind.lower() == "bearer" else None
+    scheme, _, bearer = (request.header("authorization") or "").partition(" ")
+    return bearer.strip() if scheme.lower() == "bearer" else None
 
 
 def authenticator(service: Service, service_type: str, prefix: str) -> Authenticate:
     """Return the authenticator for a service with this catalog type and URL prefix."""
     verifier = Authenticator(service.env, service.keyring, service.revoked)
     # Access rules are immutable, so they can be cached.
-    remembered: dict[str, tuple[AccessRule, ...]] = {}
+    rules_cache: dict[str, tuple[AccessRule, ...]] = {}
 
     async def rules_of(credential: str) -> tuple[AccessRule, ...]:
-        if credential not in remembered:
+        if credential not in rules_cache:
             async with service.database.read() as db:
                 rule_rows = await get_access_rules(db, credential)
-            if len(remembered) >= CREDENTIALS_MAX:
-                remembered.clear()
-            remembered[credential] = tuple(
+            if len(rules_cache) >= CREDENTIALS_MAX:
+                rules_cache.clear()
+            rules_cache[credential] = tuple(
                 AccessRule(row["service"], row["method"], row["path"]) for row in rule_rows
             )
-        return remembered[credential]
+        return rules_cache[credential]
 
     async def authenticate(request: Request) -> Identity | None:
         token = token_of(request)

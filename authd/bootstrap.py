@@ -87,8 +87,8 @@ async def bootstrap(service: Service, plan: Plan) -> None:
         ):
             await grants.grant(db, admin, target, role_ids["admin"])
         # The cloud's owner may administer every object store account.
-        owned = ("project", plan.admin_project_id)
-        await grants.grant(db, admin, owned, role_ids["ResellerAdmin"])
+        admin_project = ("project", plan.admin_project_id)
+        await grants.grant(db, admin, admin_project, role_ids["ResellerAdmin"])
         await grants.grant(db, demo, ("project", demo_project_id), role_ids["member"])
         await rows.update(db, users.TABLE, admin_id, {"default_project_id": plan.admin_project_id})
         await rows.update(db, users.TABLE, demo_id, {"default_project_id": demo_project_id})
@@ -105,47 +105,47 @@ async def add_new_services(service: Service, plan: Plan) -> None:
 
     A service that an operator disabled stays disabled.
     """
-    kinds = sa.select(catalog.service.c.type)
+    types_query = sa.select(catalog.service.c.type)
     async with service.database.read() as db:
-        existing_types = set((await db.execute(kinds)).scalars())
+        existing_types = set((await db.execute(types_query)).scalars())
     if not NEWER_SERVICES - existing_types:
         return
     async with service.database.write() as db:
-        existing_types = set((await db.execute(kinds)).scalars())
-        for kind, name, url in _services(plan):
-            if kind in NEWER_SERVICES - existing_types:
-                await _add_service(service, db, plan.region, kind, name, url)
+        existing_types = set((await db.execute(types_query)).scalars())
+        for service_type, name, url in _services(plan):
+            if service_type in NEWER_SERVICES - existing_types:
+                await _add_service(service, db, plan.region, service_type, name, url)
 
 
-async def update_endpoint_address(authority: Service, plan: Plan, former: Collection[str]) -> None:
+async def update_endpoint_address(identity_service: Service, plan: Plan, former: Collection[str]) -> None:
     """Update the endpoints that point to a `former` HOST:PORT of this cloud.
 
     Other endpoints were set by an operator and stay unchanged.
     """
-    planned = {kind: url for kind, _, url in _services(plan)}
+    planned = {service_type: url for service_type, _, url in _services(plan)}
     endpoint, service = catalog.endpoint, catalog.service
     joined = endpoint.join(service, service.c.id == endpoint.c.service_id)
     statement = sa.select(endpoint.c.id, endpoint.c.url, service.c.type).select_from(joined)
-    async with authority.database.read() as db:
+    async with identity_service.database.read() as db:
         endpoint_rows = await rows.fetch_all(
             db, statement.where(endpoint.c.region_id == plan.region)
         )
-    moved = {
+    new_urls = {
         row["id"]: planned[row["type"]]
         for row in endpoint_rows
         if row["type"] in planned and is_moved(row["url"], planned[row["type"]], former)
     }
-    if moved:
-        async with authority.database.write() as db:
-            for endpoint_id, url in moved.items():
+    if new_urls:
+        async with identity_service.database.write() as db:
+            for endpoint_id, url in new_urls.items():
                 await rows.update(db, endpoint, endpoint_id, {"url": url})
 
 
 def is_moved(current: str, planned: str, former: Collection[str]) -> bool:
     """Return True if `current` is the `planned` URL at a former address. Pure."""
     old, new = urlsplit(current), urlsplit(planned)
-    is_other = (old.scheme, old.netloc) != (new.scheme, new.netloc)
-    return old.path == new.path and old.netloc in former and is_other
+    address_differs = (old.scheme, old.netloc) != (new.scheme, new.netloc)
+    return old.path == new.path and old.netloc in former and address_differs
 
 
 def _project(project_id: str, name: str, description: str) -> rows.Row:
@@ -262,25 +262,25 @@ def _services(plan: Plan) -> list[tuple[str, str, str]]:
     return services
 
 
-async def _catalog(authority: Service, db: Connection, plan: Plan) -> None:
+async def _catalog(identity_service: Service, db: Connection, plan: Plan) -> None:
     await rows.insert(
         db,
         catalog.region,
         {"id": plan.region, "parent_region_id": None, "description": "", "extra": {}},
     )
     for service in _services(plan):
-        await _add_service(authority, db, plan.region, *service)
+        await _add_service(identity_service, db, plan.region, *service)
 
 
 async def _add_service(
-    service: Service, db: Connection, region: str, kind: str, name: str, url: str
+    service: Service, db: Connection, region: str, service_type: str, name: str, url: str
 ) -> None:
     """Add a service with its public, internal and admin endpoints."""
     service_id = service.new_id()
     await rows.insert(
         db,
         catalog.service,
-        {"id": service_id, "type": kind, "enabled": True, "extra": {"name": name}},
+        {"id": service_id, "type": service_type, "enabled": True, "extra": {"name": name}},
     )
     for interface in ("public", "internal", "admin"):
         endpoint: dict[str, Any] = {

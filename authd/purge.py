@@ -21,9 +21,9 @@ async def purge_revocations(service: Service) -> int:
     """Delete obsolete revocations and return the number of deleted rows."""
     before_us = service.now_us() - REVOCATION_KEPT_US
     async with service.database.write() as db:
-        gone = await revocations.purge_before(db, before_us)
+        deleted = await revocations.purge_before(db, before_us)
     service.revoked.purge_before(before_us)
-    return gone
+    return deleted
 
 
 async def run_forever(service: Service) -> None:

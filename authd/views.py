@@ -33,9 +33,9 @@ class TokenBodyCache:
         entry = self._bodies.get(key)
         if entry is None:
             return None
-        body, made_us = entry
+        body, cached_us = entry
         shared = not self._service.database.sqlite
-        if shared and self._service.now_us() - made_us > FRESH_US:
+        if shared and self._service.now_us() - cached_us > FRESH_US:
             return None
         return body
 

@@ -106,15 +106,15 @@ def start_baselines(root: Path, size: int) -> Iterator[list[Server]]:
     """Start the baseline servers, qemu-nbd and nbdkit, on local files."""
     with ExitStack() as stack:
         servers = []
-        for name, words in (
+        for name, argv in (
             ("qemu-nbd, local file", ["qemu-nbd", "-t", "-e", "8", "-f", "raw", "-x", "d", "-k"]),
             ("nbdkit, local file", ["nbdkit", "-f", "-e", "d", "-U"]),
         ):
-            file, socket = root / f"{words[0]}.raw", root / f"{words[0]}.sock"
+            file, socket = root / f"{argv[0]}.raw", root / f"{argv[0]}.sock"
             with file.open("wb") as disk:
                 disk.truncate(size)
-            rest = [str(file)] if words[0] == "qemu-nbd" else ["file", str(file)]
-            process = subprocess.Popen([*words, str(socket), *rest])
+            rest = [str(file)] if argv[0] == "qemu-nbd" else ["file", str(file)]
+            process = subprocess.Popen([*argv, str(socket), *rest])
             stack.callback(_end, process)
             _wait_for(socket)
             servers.append(Server(name, f"nbd+unix:///d?socket={socket}", [process.pid]))
@@ -134,23 +134,23 @@ def _wait_for(socket: Path) -> None:
         time.sleep(0.02)
 
 
-def fio(uri: str, words: str, size: int, seconds: float, scratch: Path) -> dict[str, Any]:
+def fio(uri: str, options: str, size: int, seconds: float, scratch: Path) -> dict[str, Any]:
     """Run fio and return its job result, or raise Unavailable with its output."""
-    done = subprocess.run(
+    process = subprocess.run(
         [
             "fio", "--name=bench", "--ioengine=nbd", f"--uri={uri}", f"--size={size}",
             "--randrepeat=0", "--norandommap", "--output-format=json", f"--aux-path={scratch}",
             *([f"--runtime={seconds * 1000:.0f}ms", "--time_based"] if seconds else []),
-            *words.split(),
+            *options.split(),
         ],
         capture_output=True,
         text=True,
         check=False,
     )  # fmt: skip
-    at = done.stdout.find("{")
-    if done.returncode or at < 0:
-        raise Unavailable("FioFailed", done.stderr.strip() or done.stdout.strip())
-    job: dict[str, Any] = json.loads(done.stdout[at:])["jobs"][0]
+    json_start = process.stdout.find("{")
+    if process.returncode or json_start < 0:
+        raise Unavailable("FioFailed", process.stderr.strip() or process.stdout.strip())
+    job: dict[str, Any] = json.loads(process.stdout[json_start:])["jobs"][0]
     return job
 
 
@@ -210,20 +210,20 @@ def _run_case(server: Server, case: Case, size: int, seconds: float, scratch: Pa
 def show(report: BlockReport) -> None:
     """Print one table per server, Ringstack first with its ratios to the others."""
     ringstack_name = report.lines[0].server
-    by = {(line.server, line.case): line for line in report.lines}
+    results = {(line.server, line.case): line for line in report.lines}
     names = list(dict.fromkeys(line.server for line in report.lines))
-    heads = ["case", "/s", "MB/s", "p99 ms", "CPU ms", *(f"to {name}" for name in names[1:])]
+    headers = ["case", "/s", "MB/s", "p99 ms", "CPU ms", *(f"to {name}" for name in names[1:])]
     rows = []
     for case in CASES:
-        ringstack_line = by[ringstack_name, case.title]
+        ringstack_line = results[ringstack_name, case.title]
         row = [case.title, *cells(ringstack_line)]
         for name in names[1:]:
-            peer_line = by[name, case.title]
+            peer_line = results[name, case.title]
             row.append(f"{ringstack_line.rate / peer_line.rate:.2f} x" if peer_line.rate else "-")
         rows.append(row)
-    show_table(ringstack_name, heads, rows)
+    show_table(ringstack_name, headers, rows)
     for name in names[1:]:
-        show_table(name, heads[:5], [[case.title, *cells(by[name, case.title])] for case in CASES])
+        show_table(name, headers[:5], [[case.title, *cells(results[name, case.title])] for case in CASES])
     for name, size in report.memory.items():
         print(f"memory of {name}: {size / MIB:.0f} MiB")
 

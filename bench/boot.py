@@ -42,25 +42,25 @@ async def bench(cloud: OpenStack, sizes_gb: tuple[int, ...], count: int) -> list
         RingstackError: An API call or a boot fails.
     """
     await cloud.log_in()
-    guest = await _id(cloud, IMAGES, "images", IMAGE)
+    guest_image_id = await _id(cloud, IMAGES, "images", IMAGE)
     network = await _id(cloud, f"{NETWORK}/networks", "networks", PRIVATE)
     figures = []
     for size_gb in sizes_gb:
         flavor = await _flavor(cloud, size_gb)
-        image = await _larger(cloud, guest, size_gb)
+        image = await _larger(cloud, guest_image_id, size_gb)
         try:
             times = [await _boot_and_delete(cloud, image, flavor, network) for _ in range(count)]
         finally:
             await cloud.call("DELETE", f"{COMPUTE}/flavors/{flavor}")
             await cloud.call("DELETE", f"{IMAGES}/{image}")
-        boots, both = [durations[0] for durations in times], [sum(durations) for durations in times]
+        boots, totals = [durations[0] for durations in times], [sum(durations) for durations in times]
         figures.append(
             Figure(
                 size_gb,
                 count,
                 percentiles_ms(boots)[0] / 1e3,
                 max(boots),
-                percentiles_ms(both)[0] / 1e3,
+                percentiles_ms(totals)[0] / 1e3,
             )
         )
     return figures
@@ -73,17 +73,17 @@ async def _id(cloud: OpenStack, path: str, kind: str, name: str) -> str:
     return str(resource["id"])
 
 
-async def _larger(cloud: OpenStack, guest: str, size_gb: int) -> str:
+async def _larger(cloud: OpenStack, guest_image_id: str, size_gb: int) -> str:
     """Create a copy of the guest image with the given size, by way of a volume."""
-    attributes = {"name": "bench", "size": size_gb, "imageRef": guest}
+    attributes = {"name": "bench", "size": size_gb, "imageRef": guest_image_id}
     volume = (await cloud.call("POST", VOLUMES, {"volume": attributes}))["volume"]["id"]
 
     async def is_(path: str, status: str) -> bool | None:
         body = await cloud.call("GET", path)
-        now = body.get("volume", body)["status"]
-        if now == "error":
+        current_status = body.get("volume", body)["status"]
+        if current_status == "error":
             raise Refused("Bench", f"{path} is in error")
-        return True if now == status else None
+        return True if current_status == status else None
 
     path = f"{VOLUMES}/{volume}"
     await until(lambda: is_(path, "available"), "a volume of the image", STEP_S)

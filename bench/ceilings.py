@@ -54,45 +54,45 @@ def synced_blocks(path: Path, seconds: float) -> float:
     count = 0
     with path.open("wb", buffering=0) as file:
         started = time.perf_counter()
-        while (passed := time.perf_counter() - started) < seconds:
+        while (elapsed_s := time.perf_counter() - started) < seconds:
             file.write(group)
             os.fdatasync(file.fileno())
             count += BLOCKS_PER_SYNC
-    return count / passed
+    return count / elapsed_s
 
 
 def sequential_write(path: Path) -> float:
     """Return the MB/s of one sequential write to a new file, synced at the end."""
     path.unlink(missing_ok=True)
-    piece = os.urandom(MIB)
+    chunk = os.urandom(MIB)
     started = time.perf_counter()
     with path.open("wb", buffering=0) as file:
         for _ in range(FILE_BYTES // MIB):
-            file.write(piece)
+            file.write(chunk)
         os.fdatasync(file.fileno())
     return FILE_BYTES / 1e6 / (time.perf_counter() - started)
 
 
 def cached_read(path: Path) -> float:
     """Return the MB/s of reading back the file that was just written."""
-    piece = bytearray(MIB)
+    chunk = bytearray(MIB)
     started = time.perf_counter()
     with path.open("rb", buffering=0) as file:
-        while file.readinto(piece):
+        while file.readinto(chunk):
             pass
     return FILE_BYTES / 1e6 / (time.perf_counter() - started)
 
 
-def digest_speed(make: Callable[[bytes], object], seconds: float) -> float:
+def digest_speed(hash_function: Callable[[bytes], object], seconds: float) -> float:
     """Return the MB/s of a hash function on one core, with 64 KiB inputs."""
-    piece = os.urandom(64 * 1024)
+    chunk = os.urandom(64 * 1024)
     count = 0
     started = time.perf_counter()
-    while (passed := time.perf_counter() - started) < seconds:
+    while (elapsed_s := time.perf_counter() - started) < seconds:
         for _ in range(64):
-            make(piece)
+            hash_function(chunk)
         count += 64
-    return count * len(piece) / 1e6 / passed
+    return count * len(chunk) / 1e6 / elapsed_s
 
 
 def noop_response_rate(seconds: float) -> float:
@@ -111,14 +111,14 @@ def noop_response_rate(seconds: float) -> float:
 async def _load_bare_server(port: int, seconds: float) -> float:
     async with S3Client(f"http://127.0.0.1:{port}", "access", "secret") as client:
         await _wait_for_response(client)
-        tally = await load.run(
+        stats = await load.run(
             lambda _number: client.get("bucket", "name"),
             lambda _number, response: None if len(response.body) == BLOCK else "short",
             count(),
             connections=16,
             seconds=seconds,
         )
-    return tally.rate
+    return stats.rate
 
 
 async def _wait_for_response(client: S3Client) -> Response:
@@ -133,11 +133,11 @@ async def _wait_for_response(client: S3Client) -> Response:
 
 def file_system_of(path: Path) -> str:
     """Return a directory's file system type, or "" if unknown (proc(5): mountinfo)."""
-    best, kind = "", ""
+    longest_mount, fs_type = "", ""
     resolved = f"{path.resolve()}/"
     for line in Path("/proc/self/mountinfo").read_text().splitlines():
         mount_fields, _, rest = line.partition(" - ")
         mounted = mount_fields.split()[4].rstrip("/") + "/"
-        if resolved.startswith(mounted) and len(mounted) >= len(best):
-            best, kind = mounted, rest.split()[0]
-    return kind
+        if resolved.startswith(mounted) and len(mounted) >= len(longest_mount):
+            longest_mount, fs_type = mounted, rest.split()[0]
+    return fs_type

@@ -161,9 +161,9 @@ def measure(
         figures = uvloop.run(ObjectBench(targets, plan, announce).run())
         memory = {each.name: each.memory_bytes() for each in targets}
         file_system = ceilings.file_system_of(installation.data)
-        facts = report.setting(plan.seconds, plan.rounds, file_system=file_system)
+        run_settings = report.setting(plan.seconds, plan.rounds, file_system=file_system)
         names = [each.name for each in peer_targets]
-    return report.Report(figures, bounds, memory, facts, peer="".join(names))
+    return report.Report(figures, bounds, memory, run_settings, peer="".join(names))
 
 
 def daemon_pids(installation: Installation, name: str) -> list[int]:
@@ -320,8 +320,8 @@ def block(
             announce=announce,
         )
         file_system = ceilings.file_system_of(installation.data)
-        facts = report.setting(seconds, rounds, file_system=file_system, size_gib=size)
-    result = blocks.BlockReport(lines, memory, facts)
+        run_settings = report.setting(seconds, rounds, file_system=file_system, size_gib=size)
+    result = blocks.BlockReport(lines, memory, run_settings)
     if as_json:
         click.echo(json.dumps(result.to_json(), indent=2))
     else:

@@ -130,19 +130,19 @@ async def _add(
     """Insert servers in bulk, because their creation is not being measured."""
     rows_by_table: dict[sa.Table, list[Row]] = {}
     for number in numbers:
-        at = number % len(ids)
-        row = server_row(service, number + 1, f"host-{at:04}", flavor)
-        for table, part in parts_of(service, row, ids[at]):
+        host_index = number % len(ids)
+        row = server_row(service, number + 1, f"host-{host_index:04}", flavor)
+        for table, part in parts_of(service, row, ids[host_index]):
             rows_by_table.setdefault(table, []).append(part)
     for table, parts in rows_by_table.items():
         await db.execute(sa.insert(table), parts)
     used = providers.inventory.c.used
     for name, amount in CLAIM.items():
-        more = [{"host": ids[number % len(ids)], "name": name} for number in numbers]
-        same = providers.inventory.c.provider_id == sa.bindparam("host")
-        same &= providers.inventory.c.resource_class == sa.bindparam("name")
+        bind_params = [{"host": ids[number % len(ids)], "name": name} for number in numbers]
+        condition = providers.inventory.c.provider_id == sa.bindparam("host")
+        condition &= providers.inventory.c.resource_class == sa.bindparam("name")
         await db.execute(
-            sa.update(providers.inventory).where(same).values(used=used + amount), more
+            sa.update(providers.inventory).where(condition).values(used=used + amount), bind_params
         )
 
 
@@ -178,10 +178,10 @@ async def schedules(service: Service) -> list[float]:
             await insert(db, servers.TABLE, row)
             start = time.perf_counter()
             spec = await select_host.build_request_spec(db, row)
-            verdict = await select_host.select_and_claim(db, service, row, spec)
+            decision = await select_host.select_and_claim(db, service, row, spec)
             durations_ms.append((time.perf_counter() - start) * 1e3)
-            assert verdict.host is not None
-            await update(db, servers.TABLE, row["id"], {"host": verdict.host.name})
+            assert decision.host is not None
+            await update(db, servers.TABLE, row["id"], {"host": decision.host.name})
     return durations_ms
 
 
@@ -215,13 +215,13 @@ def quantile(values: list[float], share: float) -> float:
 async def measure(directory: Path, host_count: int, server_count: int) -> None:
     env = RealEnv()
     database = Database(f"sqlite+aiosqlite:///{directory}/cloud.db")
-    nobody: Any = None
+    unused: Any = None
     policy = Policy(RULES, directory / "compute.yaml")
     # Server listings read network names and security groups from the Networking service.
     network_policy = Policy(networkd.rules.RULES, directory / "network.yaml")
     networks = networkd.service.Service(env, database, network_policy)
     await networkd.app.prepare(networks)
-    service = Service(env, database, policy, PortAPI(networks), *[nobody] * 5)
+    service = Service(env, database, policy, PortAPI(networks), *[unused] * 5)
     await prepare(service)
     await fill(service, host_count, server_count)
     for name, values in (

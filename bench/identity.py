@@ -93,8 +93,8 @@ class Client:
 
     async def tokens(self, count: int) -> list[str]:
         """Obtain `count` new tokens, or raise Failed."""
-        answers = [await self.login(number) for number in range(count)]
-        return [response.expect(201).fields["x-subject-token"] for response in answers]
+        responses = [await self.login(number) for number in range(count)]
+        return [response.expect(201).fields["x-subject-token"] for response in responses]
 
     def validation(self, tokens: list[str]) -> Callable[[int], Any]:
         """Return an action that validates the tokens in turn, each authorized by the same token."""
@@ -149,15 +149,15 @@ async def measure(account: Account, *, seconds: float, connections: int) -> list
                 seconds=1,
             )
             cpu = cpu_seconds(account.pids)
-            tally = await run(
+            stats = await run(
                 action,
                 status_is(status),
                 itertools.count(),
                 connections=connections,
                 seconds=seconds,
             )
-            used = (cpu_seconds(account.pids) - cpu) / tally.seconds
-            figures.append(figure(account.name, case, tally, used))
+            used = (cpu_seconds(account.pids) - cpu) / stats.seconds
+            figures.append(figure(account.name, case, stats, used))
     finally:
         client.close()
     if not any(result.rate for result in figures):
@@ -165,10 +165,10 @@ async def measure(account: Account, *, seconds: float, connections: int) -> list
     return figures
 
 
-def figure(service: str, case: str, tally: Tally, cpu_share: float) -> Figure:
+def figure(service: str, case: str, stats: Tally, cpu_share: float) -> Figure:
     """Convert a tally to a figure."""
-    p50_ms, p99_ms = percentiles_ms(tally.latencies)
-    return Figure(service, case, tally.rate, p50_ms, p99_ms, sum(tally.errors.values()), cpu_share)
+    p50_ms, p99_ms = percentiles_ms(stats.latencies)
+    return Figure(service, case, stats.rate, p50_ms, p99_ms, sum(stats.errors.values()), cpu_share)
 
 
 class _Keys(Keyring):
@@ -197,15 +197,15 @@ def offline(env: Env, count: int = OFFLINE_COUNT) -> list[Figure]:
     gc.collect()
     figures = []
     for case, presented in (("offline, new", tokens), ("offline, known", tokens[:1] * count)):
-        tally = Tally()
+        stats = Tally()
         clock = time.perf_counter
         started = clock()
         for token in presented:
             began = clock()
             verifier.verify(token)
-            tally.latencies.append(clock() - began)
-        tally.seconds = clock() - started
-        figures.append(figure("ringstack", case, tally, 1.0))
+            stats.latencies.append(clock() - began)
+        stats.seconds = clock() - started
+        figures.append(figure("ringstack", case, stats, 1.0))
     return figures
 
 

@@ -47,18 +47,18 @@ async def run(
     action: Action, check: Check, numbers: Iterator[int], *, connections: int, seconds: float
 ) -> Tally:
     """Run `action` for each of `numbers` until `seconds` have elapsed."""
-    tally = Tally()
+    stats = Tally()
     started = time.perf_counter()
     workers = [
-        _work(action, check, numbers, tally, deadline=started + seconds) for _ in range(connections)
+        _work(action, check, numbers, stats, deadline=started + seconds) for _ in range(connections)
     ]
     await asyncio.gather(*workers)
-    tally.seconds = time.perf_counter() - started
-    return tally
+    stats.seconds = time.perf_counter() - started
+    return stats
 
 
 async def _work(
-    action: Action, check: Check, numbers: Iterator[int], tally: Tally, *, deadline: float
+    action: Action, check: Check, numbers: Iterator[int], stats: Tally, *, deadline: float
 ) -> None:
     clock = time.perf_counter
     failures = 0
@@ -67,7 +67,7 @@ async def _work(
         try:
             response = await action(number)
         except Failed as error:
-            tally.errors[error.code] += 1
+            stats.errors[error.code] += 1
             failures += 1
             ended = clock()
         else:
@@ -75,10 +75,10 @@ async def _work(
             problem = check(number, response)
             if problem is None:
                 failures = 0
-                tally.latencies.append(ended - began)
-                tally.done.append(number)
+                stats.latencies.append(ended - began)
+                stats.done.append(number)
             else:
                 failures += 1
-                tally.errors[problem] += 1
+                stats.errors[problem] += 1
         if ended >= deadline or failures >= FAILURES_IN_A_ROW_MAX:
             return

@@ -53,10 +53,10 @@ Taps = Mapping[str, str]  # Tap device names by server ID.
 
 async def fill(installation: Installation, host_count: int, server_count: int) -> dict[str, Taps]:
     """Insert servers into a cloud's database, and return their taps by host."""
-    env, nobody = RealEnv(), None
+    env, unused = RealEnv(), None
     database = Database(f"sqlite+aiosqlite:///{installation.data}/cloud.db")
     policy = Policy(RULES, installation.data / "compute.yaml")
-    service = Service(env, database, policy, *[nobody] * 6)  # type: ignore[arg-type]
+    service = Service(env, database, policy, *[unused] * 6)  # type: ignore[arg-type]
     await compute.fill(service, host_count, server_count)
     taps_by_host: dict[str, dict[str, str]] = defaultdict(dict)
     joined = sa.join(servers.TABLE, servers.NICS, servers.NICS.c.server_id == servers.TABLE.c.id)
@@ -143,7 +143,7 @@ class Comparison:
         self._work = SmallWork(target, CONTAINER, bodies, prefix="small", seed=1)
         self._figures: dict[tuple[str, str], list[Figure]] = defaultdict(list)
 
-    async def round(self, beside: str) -> None:
+    async def round(self, label: str) -> None:
         """Run one round of PUTs of new objects, then GETs of random existing ones.
 
         Raises:
@@ -152,19 +152,19 @@ class Comparison:
         for operation in (PUT, GET):
             self._target.client.disconnect()
             before_s = self._target.cpu_seconds()
-            tally = await self._work.round(Case(operation, SIZE, CONNECTIONS), self._seconds)
-            if tally.errors or not tally.latencies:
-                raise Failed("Errors", str(dict(tally.errors)))
-            cpu_ms = 1000 * (self._target.cpu_seconds() - before_s) / len(tally.latencies)
-            figure = Figure(tally.rate, *percentiles_ms(tally.latencies), cpu_ms)
-            self._figures[operation, beside].append(figure)
-            print(f"  {operation} {beside}: {figure}", flush=True)
+            stats = await self._work.round(Case(operation, SIZE, CONNECTIONS), self._seconds)
+            if stats.errors or not stats.latencies:
+                raise Failed("Errors", str(dict(stats.errors)))
+            cpu_ms = 1000 * (self._target.cpu_seconds() - before_s) / len(stats.latencies)
+            figure = Figure(stats.rate, *percentiles_ms(stats.latencies), cpu_ms)
+            self._figures[operation, label].append(figure)
+            print(f"  {operation} {label}: {figure}", flush=True)
 
     def show(self) -> None:
         """Print the medians of all rounds."""
-        for (operation, beside), figures in sorted(self._figures.items()):
-            middle = Figure(*map(statistics.median, zip(*figures, strict=True)))
-            print(f"{operation} {beside}: {middle}")
+        for (operation, label), figures in sorted(self._figures.items()):
+            median = Figure(*map(statistics.median, zip(*figures, strict=True)))
+            print(f"{operation} {label}: {median}")
 
 
 async def measure(
@@ -181,8 +181,8 @@ async def measure(
         # Warm up, because the first report costs more than later ones.
         with reporting(installation, hosts):
             await asyncio.sleep(INTERVAL_S + BEGIN_S)
-        for measured in rounds:
-            if measured:
+        for with_telemetry in rounds:
+            if with_telemetry:
                 with reporting(installation, hosts):
                     await asyncio.sleep(BEGIN_S)
                     await comparison.round("with telemetry")

@@ -97,15 +97,15 @@ async def fill(client: Client, container: str) -> None:
     async def put(number: int) -> Response:
         return (await client.put(container, key_name(number), key_body(number))).expect()
 
-    tally = await load.run(
+    stats = await load.run(
         put,
         lambda _number, _response: None,
         iter(range(KEY_COUNT)),
         connections=FILL_CONNECTIONS,
         seconds=600,
     )
-    if tally.errors:
-        raise Failed("NotFilled", f"could not store the objects: {dict(tally.errors)}")
+    if stats.errors:
+        raise Failed("NotFilled", f"could not store the objects: {dict(stats.errors)}")
 
 
 async def prepare(target: Target, container: str) -> None:
@@ -157,7 +157,7 @@ def run_locust(
     }
     with tempfile.TemporaryDirectory() as directory:
         command += ["--csv", f"{directory}/run"]
-        done = subprocess.run(
+        process = subprocess.run(
             command,
             capture_output=True,
             text=True,
@@ -167,10 +167,10 @@ def run_locust(
             env=environment,
         )
         try:
-            return json.loads(done.stdout), failures_in(Path(directory) / "run_failures.csv")
+            return json.loads(process.stdout), failures_in(Path(directory) / "run_failures.csv")
         except (json.JSONDecodeError, OSError):
             raise Failed(
-                "LocustFailed", f"locust: {failure_reason(done.returncode, done.stderr)}"
+                "LocustFailed", f"locust: {failure_reason(process.returncode, process.stderr)}"
             ) from None
 
 
@@ -201,9 +201,9 @@ def line_of(entry: dict[str, Any]) -> Line:
 def quantile_of(times: dict[float, int], share: float) -> float:
     """Return the nearest-rank quantile of a histogram of values."""
     rank = share * sum(times.values())
-    passed = 0
+    cumulative = 0
     for value in sorted(times):
-        passed += times[value]
-        if passed >= rank:
+        cumulative += times[value]
+        if cumulative >= rank:
             return value
     return 0.0

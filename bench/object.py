@@ -112,9 +112,9 @@ class ObjectBench:
         figures: list[Figure] = []
         for size in map(SIZES.__getitem__, self._plan.sizes):
             for connections in CONNECTIONS:
-                works = {target: self._small(target, size, connections) for target in self._targets}
+                workloads = {target: self._small(target, size, connections) for target in self._targets}
                 cases = [Case(name, size, connections) for name in self._small_operations()]
-                figures += await self._cases(cases, works)
+                figures += await self._cases(cases, workloads)
         selected = self._plan.operations
         if "stream" in selected:
             streams = {t: StreamWork(t, c, STREAM_BYTES) for t, c in self._containers.items()}
@@ -150,30 +150,30 @@ class ObjectBench:
         selected = [name for name in (GET, HEAD, DELETE) if name.lower() in self._plan.operations]
         return [PUT, *selected] if selected or "put" in self._plan.operations else []
 
-    async def _cases(self, cases: Sequence[Case], works: Mapping[Target, Work]) -> list[Figure]:
+    async def _cases(self, cases: Sequence[Case], workloads: Mapping[Target, Work]) -> list[Figure]:
         if not cases:
             return []
-        for target, work in works.items():
+        for target, workload in workloads.items():
             self._announce(f"preparing {target.name}")
-            await work.prepare()
+            await workload.prepare()
         figures = []
         for case in cases:
-            sums = {target: _Sum() for target in works}
+            totals = {target: _Sum() for target in workloads}
             for number in range(self._plan.rounds):
-                order = list(works) if number % 2 == 0 else list(works)[::-1]
+                order = list(workloads) if number % 2 == 0 else list(workloads)[::-1]
                 for target in order:
                     self._announce(f"{case.title}, {case.connections} at once, {target.name}")
-                    await self._round(target, works[target], case, sums[target])
-            figures += [sums[target].figure(target, case) for target in works]
+                    await self._round(target, workloads[target], case, totals[target])
+            figures += [totals[target].figure(target, case) for target in workloads]
         return figures
 
-    async def _round(self, target: Target, work: Work, case: Case, total: _Sum) -> None:
+    async def _round(self, target: Target, workload: Work, case: Case, total: _Sum) -> None:
         target.client.disconnect()
         cpu, client_cpu = target.cpu_seconds(), time.process_time()
-        tally = await work.round(case, self._plan.seconds)
+        stats = await workload.round(case, self._plan.seconds)
         total.client_cpu_seconds += time.process_time() - client_cpu
         total.cpu_seconds += target.cpu_seconds() - cpu
-        total.tally.add(tally)
+        total.tally.add(stats)
 
 
 async def remove(target: Target, container: str) -> None:

@@ -91,7 +91,7 @@ class KeystonePeer(Peer):
         )
 
     def _manage(self, *arguments: str) -> None:
-        done = subprocess.run(
+        process = subprocess.run(
             [
                 str(self._bin / "keystone-manage"),
                 "--config-file",
@@ -103,10 +103,10 @@ class KeystonePeer(Peer):
             check=False,
             cwd=self.directory,
         )
-        if done.returncode:
+        if process.returncode:
             raise Failed(
                 "PeerFailed",
-                f"keystone-manage {arguments[0]}: {failure_reason(done.returncode, done.stderr)}",
+                f"keystone-manage {arguments[0]}: {failure_reason(process.returncode, process.stderr)}",
             )
 
     def _spawn(self) -> None:
@@ -126,12 +126,12 @@ class KeystonePeer(Peer):
             "--venv",
             str(self._bin.parent),
         ]
-        with (self.directory / "uwsgi.log").open("ab") as sink:
+        with (self.directory / "uwsgi.log").open("ab") as log_file:
             self._process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
-                stdout=sink,
-                stderr=sink,
+                stdout=log_file,
+                stderr=log_file,
                 cwd=self.directory,
                 env={
                     **os.environ,
@@ -150,8 +150,8 @@ class KeystonePeer(Peer):
             except OSError:
                 pass
             if self._process.poll() is not None or time.monotonic() > deadline:
-                words = (self.directory / "uwsgi.log").read_text(errors="replace")[-800:]
-                raise Failed("PeerFailed", f"Keystone did not start: {words}")
+                log_tail = (self.directory / "uwsgi.log").read_text(errors="replace")[-800:]
+                raise Failed("PeerFailed", f"Keystone did not start: {log_tail}")
             time.sleep(0.1)
 
 
@@ -168,7 +168,7 @@ def install(directory: Path) -> Path:
         [sys.executable, "-m", "venv", str(directory)],
         [str(python), "-m", "pip", "install", "-q", *PACKAGES],
     ):
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise Failed("PeerFailed", done.stderr.strip()[-600:])
+        process = subprocess.run(command, capture_output=True, text=True, check=False)
+        if process.returncode:
+            raise Failed("PeerFailed", process.stderr.strip()[-600:])
     return python

@@ -47,9 +47,9 @@ def check_tools() -> None:
     """Raise Refused with the packages to install if a Ceph tool is missing."""
     missing = [package for tool, package in TOOLS.items() if shutil.which(tool) is None]
     if missing:
-        words = " ".join([*missing, PLUGIN])
+        packages = " ".join([*missing, PLUGIN])
         raise Refused(
-            "NoTools", f"--peer-rbd needs: apt-get install --no-install-recommends {words}"
+            "NoTools", f"--peer-rbd needs: apt-get install --no-install-recommends {packages}"
         )
 
 
@@ -93,25 +93,25 @@ class RbdPeer(Peer):
         self._processes = []
         shutil.rmtree(self._directory, ignore_errors=True)
 
-    def _run(self, *words: str) -> None:
+    def _run(self, *argv: str) -> None:
         """Run a Ceph tool to completion, or raise Unavailable with its error output."""
-        done = subprocess.run(
-            words,
+        process = subprocess.run(
+            argv,
             env={**os.environ, "CEPH_CONF": str(self._configuration)},
             capture_output=True,
             text=True,
             timeout=START_S,
             check=False,
         )
-        if done.returncode:
+        if process.returncode:
             raise Unavailable(
-                "PeerFailed", f"{words[0]}: {failure_reason(done.returncode, done.stderr)}"
+                "PeerFailed", f"{argv[0]}: {failure_reason(process.returncode, process.stderr)}"
             )
 
-    def _spawn(self, *words: str) -> None:
+    def _spawn(self, *argv: str) -> None:
         with (self._directory / f"{len(self._processes)}.out").open("wb") as out:
             environment = {**os.environ, "CEPH_CONF": str(self._configuration)}
-            process = subprocess.Popen(words, env=environment, stdout=out, stderr=out)
+            process = subprocess.Popen(argv, env=environment, stdout=out, stderr=out)
         self._processes.append(process)
 
     def _start_monitor(self) -> None:
@@ -142,8 +142,8 @@ class RbdPeer(Peer):
     def _serve(self) -> None:
         image = f"rbd:rbd/bench:conf={self._configuration}"
         socket = self._directory / "nbd.sock"
-        words = ("-t", "-e", "8", "--cache=writeback", "-f", "raw", "-x", "d", "-k", str(socket))
-        self._spawn("qemu-nbd", *words, image)
+        options = ("-t", "-e", "8", "--cache=writeback", "-f", "raw", "-x", "d", "-k", str(socket))
+        self._spawn("qemu-nbd", *options, image)
         deadline = time.monotonic() + START_S
         while not socket.exists():
             if time.monotonic() > deadline or self._processes[-1].poll() is not None:

@@ -117,10 +117,10 @@ class SwiftPeer(Peer):
     def start(self) -> None:
         self._configure()
         self._start_memcache()
-        for kind in WORKERS:
-            self._serve(kind)
-        for kind in WORKERS:
-            self._wait(kind)
+        for server_type in WORKERS:
+            self._serve(server_type)
+        for server_type in WORKERS:
+            self._wait(server_type)
 
     def stop(self) -> None:
         running = [*self._processes, *([self._memcache] if self._memcache else [])]
@@ -148,15 +148,15 @@ class SwiftPeer(Peer):
             )
 
     def _python(self, script: str, *arguments: str) -> str:
-        done = subprocess.run(
+        process = subprocess.run(
             [str(self.python), "-c", script, *arguments],
             capture_output=True,
             text=True,
             check=False,
         )
-        if done.returncode:
-            raise Failed("PeerFailed", f"Swift: {failure_reason(done.returncode, done.stderr)}")
-        return done.stdout
+        if process.returncode:
+            raise Failed("PeerFailed", f"Swift: {failure_reason(process.returncode, process.stderr)}")
+        return process.stdout
 
     def _configure(self) -> None:
         self.directory.mkdir(parents=True)
@@ -166,12 +166,12 @@ class SwiftPeer(Peer):
             f"[swift-hash]\nswift_hash_path_suffix = {secrets.token_hex(8)}\n"
             "[storage-policy:0]\nname = Policy-0\ndefault = yes\n"
         )
-        for kind in WORKERS:
-            text = proxy_configuration(self) if kind == "proxy" else ""
-            (self.directory / f"{kind}.conf").write_text(
-                common_configuration(kind, self._ports[kind], self.directory) + text
+        for server_type in WORKERS:
+            text = proxy_configuration(self) if server_type == "proxy" else ""
+            (self.directory / f"{server_type}.conf").write_text(
+                common_configuration(server_type, self._ports[server_type], self.directory) + text
             )
-        ports = ",".join(str(self._ports[kind]) for kind in ("account", "container", "object"))
+        ports = ",".join(str(self._ports[server_type]) for server_type in ("account", "container", "object"))
         self._python(BUILD_RINGS, str(self.directory), ports, *DEVICES)
 
     def _start_memcache(self) -> None:
@@ -182,49 +182,49 @@ class SwiftPeer(Peer):
             command = ["memcached", "-l", "127.0.0.1", "-p", port, "-m", "64", "-t", "1", *user]
         self._memcache = self._spawn(command, "memcache")
 
-    def _serve(self, kind: str) -> None:
-        script = f"from swift.{PACKAGES[kind]}.server import main; main()"
-        configuration = str(self.directory / f"{kind}.conf")
-        self._processes.append(self._spawn([str(self.python), "-c", script, configuration], kind))
+    def _serve(self, server_type: str) -> None:
+        script = f"from swift.{PACKAGES[server_type]}.server import main; main()"
+        configuration = str(self.directory / f"{server_type}.conf")
+        self._processes.append(self._spawn([str(self.python), "-c", script, configuration], server_type))
 
     def _spawn(self, command: list[str], name: str) -> subprocess.Popen[bytes]:
-        with (self.directory / f"{name}.log").open("ab") as sink:
+        with (self.directory / f"{name}.log").open("ab") as log_file:
             return subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
-                stdout=sink,
-                stderr=sink,
+                stdout=log_file,
+                stderr=log_file,
                 cwd=Path(__file__).parent.parent if name == "memcache" else self.directory,
                 start_new_session=True,
             )
 
-    def _wait(self, kind: str) -> None:
+    def _wait(self, server_type: str) -> None:
         deadline = time.monotonic() + START_TIMEOUT_S
-        process = self._processes[list(WORKERS).index(kind)]
+        process = self._processes[list(WORKERS).index(server_type)]
         while True:
             try:
-                with socket.create_connection(("127.0.0.1", self._ports[kind]), timeout=1):
+                with socket.create_connection(("127.0.0.1", self._ports[server_type]), timeout=1):
                     return
             except OSError:
                 if process.poll() is not None or time.monotonic() > deadline:
-                    words = (self.directory / f"{kind}.log").read_text(errors="replace")[-800:]
+                    log_tail = (self.directory / f"{server_type}.log").read_text(errors="replace")[-800:]
                     raise Failed(
-                        "PeerFailed", f"Swift's {kind} server did not start: {words}"
+                        "PeerFailed", f"Swift's {server_type} server did not start: {log_tail}"
                     ) from None
                 time.sleep(0.05)
 
 
-def common_configuration(kind: str, port: int, directory: Path) -> str:
+def common_configuration(server_type: str, port: int, directory: Path) -> str:
     """Return a server's shared settings, plus the pipeline for a storage server."""
     text = (
-        f"[DEFAULT]\nbind_ip = 127.0.0.1\nbind_port = {port}\nworkers = {WORKERS[kind]}\n"
+        f"[DEFAULT]\nbind_ip = 127.0.0.1\nbind_port = {port}\nworkers = {WORKERS[server_type]}\n"
         f"user = {owner()}\nswift_dir = {directory}\ndevices = {directory}/devices\n"
-        f"mount_check = false\nlog_name = {kind}\n"
+        f"mount_check = false\nlog_name = {server_type}\n"
     )
-    if kind != "proxy":
+    if server_type != "proxy":
         text += (
-            f"[pipeline:main]\npipeline = healthcheck {kind}-server\n"
-            f"[app:{kind}-server]\nuse = egg:swift#{kind}\n"
+            f"[pipeline:main]\npipeline = healthcheck {server_type}-server\n"
+            f"[app:{server_type}-server]\nuse = egg:swift#{server_type}\n"
             "[filter:healthcheck]\nuse = egg:swift#healthcheck\n"
         )
     return text

@@ -38,11 +38,11 @@ def tree(roots: list[int]) -> dict[int, int]:
             continue
     members: dict[int, int] = {}
     for pid, used in ticks.items():
-        above, visited = pid, set[int]()
-        while above not in roots and above in parents and above not in visited:
-            visited.add(above)
-            above = parents[above]
-        if above in roots:
+        ancestor, visited = pid, set[int]()
+        while ancestor not in roots and ancestor in parents and ancestor not in visited:
+            visited.add(ancestor)
+            ancestor = parents[ancestor]
+        if ancestor in roots:
             members[pid] = used
     return members
 

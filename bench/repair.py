@@ -101,9 +101,9 @@ class Storage:
 
     def kill(self, number: int) -> None:
         """Kill a storage process."""
-        running = self._running.pop(number)
-        running.kill()
-        running.wait()
+        process = self._running.pop(number)
+        process.kill()
+        process.wait()
 
     def close(self) -> None:
         """Kill all storage processes."""
@@ -120,15 +120,15 @@ async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
         await wipe_device(root, storage, cluster)
         store = ClusterStore(cluster)
         began = time.perf_counter()
-        done = await run_repair_pass(cluster, store, Throttle(1e15), {0})
+        result = await run_repair_pass(cluster, store, Throttle(1e15), {0})
         seconds = time.perf_counter() - began
-        assert done.complete
-        assert not done.postponed
+        assert result.complete
+        assert not result.postponed
         target = cluster.targets[0]
         frame = await target.link.ask(wire.STATUS, 0, b"")
         [status] = wire.decode_status(frame.body)
         return {
-            "pieces": done.blobs,
+            "pieces": result.blobs,
             "mib": status.live_bytes / MIB,
             "seconds": seconds,
             "mib_s": status.live_bytes / MIB / seconds,
@@ -202,10 +202,10 @@ async def client(root: Path, seconds: float) -> None:
 async def run_client(root: Path, seconds: float) -> dict[str, float]:
     """Run the client load in a subprocess and return its latencies."""
     command = [sys.executable, "-m", "bench.repair", "--client", str(seconds)]
-    running = await asyncio.create_subprocess_exec(
+    process = await asyncio.create_subprocess_exec(
         *command, "--directory", str(root), stdout=subprocess.PIPE
     )
-    output, _ = await running.communicate()
+    output, _ = await process.communicate()
     latencies: dict[str, float] = json.loads(output)
     return latencies
 
@@ -220,16 +220,16 @@ async def with_client_load(root: Path, mib: int) -> dict[str, object]:
         await wipe_device(root, storage, cluster)
         store = ClusterStore(cluster)
         agent = Agent(cluster, store, "n0")
-        watching = asyncio.create_task(agent.watch())
+        watch_task = asyncio.create_task(agent.watch())
         running = asyncio.create_task(run_client(root, CLIENT_S))
         await asyncio.sleep(1.5)
         began = time.perf_counter()
-        repairing = asyncio.create_task(run_repair_pass(cluster, store, agent.pace, {0}))
+        repair_task = asyncio.create_task(run_repair_pass(cluster, store, agent.pace, {0}))
         busy = await running
         copied = agent.pace.spent_bytes / MIB
         seconds = time.perf_counter() - began
-        await repairing
-        watching.cancel()
+        await repair_task
+        watch_task.cancel()
         return {"alone": quiet, "beside_repair": busy, "repair_mib_s": copied / seconds}
     finally:
         clear(root, storage, cluster)

@@ -90,11 +90,11 @@ def show(report: Report) -> None:
             "--scratch.\n"
         )
     if report.verdicts:
-        heads = ["ratio", "through", "ours", "theirs", "ratio", "floor", ""]
-        show_table(f"Compared with {report.peer} in this run", heads, verdict_rows(report.verdicts))
+        headers = ["ratio", "through", "ours", "theirs", "ratio", "floor", ""]
+        show_table(f"Compared with {report.peer} in this run", headers, verdict_rows(report.verdicts))
     if report.shares:
-        heads = ["share of the machine's limit", "through", "ours", "at most", "part"]
-        show_table("Compared with the machine's limits", heads, share_rows(report.shares))
+        headers = ["share of the machine's limit", "through", "ours", "at most", "part"]
+        show_table("Compared with the machine's limits", headers, share_rows(report.shares))
     for target in report.memory:
         rows = figure_rows(report, target)
         if rows:
@@ -107,7 +107,7 @@ def show(report: Report) -> None:
 
 def show_mixed(report: MixedReport) -> None:
     """Print the result of the mixed load."""
-    heads = ["request", "count", "failed", "/s", "p50 ms", "p99 ms"]
+    headers = ["request", "count", "failed", "/s", "p50 ms", "p99 ms"]
     rows = [
         [
             line.what,
@@ -119,7 +119,7 @@ def show_mixed(report: MixedReport) -> None:
         ]
         for line in report.lines
     ]
-    show_table(f"Mixed load, {report.clients} clients, {report.seconds:g} s", heads, rows)
+    show_table(f"Mixed load, {report.clients} clients, {report.seconds:g} s", headers, rows)
     print(f"server CPU per request: {number_text(report.cpu_ms)} ms")
     print(f"memory: {report.memory_bytes / MIB:.0f} MiB")
     for label, number in report.reasons.items():
@@ -158,8 +158,8 @@ def share_rows(results: Sequence[Share]) -> Rows:
 
 def figure_heads(report: Report, target: str) -> list[str]:
     """Return the column headings of a target's table."""
-    heads = ["case", "at once", "/s", "p50 ms", "p99 ms", "CPU ms"]
-    return heads + (["to peer", "CPU to peer"] if report.peer not in {"", target} else [])
+    headers = ["case", "at once", "/s", "p50 ms", "p99 ms", "CPU ms"]
+    return headers + (["to peer", "CPU to peer"] if report.peer not in {"", target} else [])
 
 
 def figure_rows(report: Report, target: str) -> Rows:
@@ -195,23 +195,23 @@ def number_text(value: float) -> str:
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
-def show_table(title: str, heads: Sequence[str], rows: Rows) -> None:
+def show_table(title: str, headers: Sequence[str], rows: Rows) -> None:
     """Print a table on a terminal, or aligned plain lines otherwise.
 
     The first column is left-aligned, and the others are right-aligned.
     """
     if sys.stdout.isatty():
         table = Table(title=title, title_justify="left", title_style="bold", box=None)
-        for number, head in enumerate(heads):
+        for number, head in enumerate(headers):
             table.add_column(head, justify="left" if number == 0 else "right", no_wrap=True)
         for row in rows:
             table.add_row(*row)
         Console().print(table)
         print()
         return
-    widths = [max(len(row[column]) for row in [list(heads), *rows]) for column in range(len(heads))]
+    widths = [max(len(row[column]) for row in [list(headers), *rows]) for column in range(len(headers))]
     print(title)
-    for row in [list(heads), *rows]:
+    for row in [list(headers), *rows]:
         cells = [row[0].ljust(widths[0])]
         cells += [cell.rjust(width) for cell, width in zip(row[1:], widths[1:], strict=True)]
         print("  " + "  ".join(cells).rstrip())

@@ -76,7 +76,7 @@ def measure(part_power: int, seed: int, *, peer_python: Path | None) -> dict[str
 def _run(command: list[str], task: dict[str, Any]) -> dict[str, Any]:
     """Run one builder and evaluate the tables that it writes."""
     with tempfile.TemporaryDirectory() as directory:
-        done = subprocess.run(
+        process = subprocess.run(
             command,
             input=json.dumps(task | {"directory": directory}),
             stdout=subprocess.PIPE,
@@ -84,7 +84,7 @@ def _run(command: list[str], task: dict[str, Any]) -> dict[str, Any]:
             check=True,
             cwd=HERE.parent,
         )
-        report: dict[str, Any] = json.loads(done.stdout)
+        report: dict[str, Any] = json.loads(process.stdout)
         first = _read(Path(directory) / "first build")
         for name in report["results"]:
             added = task["changes"].get(name, [])
@@ -110,12 +110,12 @@ def score(
     crowded = count_crowded(table, REPLICAS, grow(devices), weights)
     result = {"balance_percent": 100 * worst, "dispersion_percent": 100 * crowded / part_count}
     if before is not None:
-        had = Counter(before)
-        least = sum(max(0.0, share - had[index]) for index, share in enumerate(ideal))
+        counts_before = Counter(before)
+        minimum_moves = sum(max(0.0, share - counts_before[index]) for index, share in enumerate(ideal))
         moved = sum(
             len(set(new) - set(old)) for old, new in zip(_rows(before), _rows(table), strict=True)
         )
-        result |= {"moved": moved, "least": round(least, 1), "moved_to_least": moved / least}
+        result |= {"moved": moved, "least": round(minimum_moves, 1), "moved_to_least": moved / minimum_moves}
     return result
 
 

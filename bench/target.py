@@ -144,7 +144,7 @@ def temporary_cloud(directory: Path) -> Iterator[Installation]:
 
 def _ringstack(data: Path, *arguments: str) -> None:
     command = [sys.executable, "-m", "cli.main", *arguments]
-    done = subprocess.run(
+    process = subprocess.run(
         command,
         capture_output=True,
         text=True,
@@ -152,5 +152,5 @@ def _ringstack(data: Path, *arguments: str) -> None:
         cwd=Path(__file__).parent.parent,
         env={**os.environ, **environment_for(data)},
     )
-    if done.returncode:
-        raise Failed("CloudFailed", (done.stderr or done.stdout).strip())
+    if process.returncode:
+        raise Failed("CloudFailed", (process.stderr or process.stdout).strip())

@@ -76,12 +76,12 @@ class SmallWork:
             HEAD: (self._head, self._check_head, self._any_stored()),
             DELETE: (self._delete, self._check_delete, self._pop_stored()),
         }[case.operation]
-        tally = await load.run(
+        stats = await load.run(
             action, check, numbers, connections=case.connections, seconds=seconds
         )
         if case.operation == PUT:
-            self._stored += tally.done
-        return tally
+            self._stored += stats.done
+        return stats
 
     def _any_stored(self) -> Iterator[int]:
         stored, draw = self._stored, self._chance.random
@@ -151,15 +151,15 @@ class ListingWork:
         if self._target.fill_listing is not None:
             self._target.fill_listing(self._container, len(self._names))
         else:
-            tally = await load.run(
+            stats = await load.run(
                 self._put,
                 _check_stored,
                 iter(range(len(self._names))),
                 connections=FILL_CONNECTIONS,
                 seconds=600,
             )
-            if tally.errors:
-                raise Failed("NotFilled", f"could not store names to list: {dict(tally.errors)}")
+            if stats.errors:
+                raise Failed("NotFilled", f"could not store names to list: {dict(stats.errors)}")
         listed = [entry.name for entry in await self._client.list(self._container)]
         if listed != self._names:
             raise Failed("WrongListing", f"{self._target.name} lists {len(listed)} other names")
@@ -235,7 +235,7 @@ class StreamWork:
     async def round(self, case: Case, seconds: float) -> Tally:
         """Transfer the object once, ignoring the time limit."""
         del seconds
-        tally = Tally()
+        stats = Tally()
         started = time.perf_counter()
         try:
             if case.operation == PUT_STREAM:
@@ -243,11 +243,11 @@ class StreamWork:
             else:
                 await self._get()
         except Failed as error:
-            tally.errors[f"{case.operation}: {error.code}"] += 1
-        tally.seconds = time.perf_counter() - started
-        if not tally.errors:
-            tally.latencies.append(tally.seconds)
-        return tally
+            stats.errors[f"{case.operation}: {error.code}"] += 1
+        stats.seconds = time.perf_counter() - started
+        if not stats.errors:
+            stats.latencies.append(stats.seconds)
+        return stats
 
     async def _put(self) -> None:
         pieces = repeat(self._piece, self._size // MIB)
@@ -256,15 +256,15 @@ class StreamWork:
 
     async def _get(self) -> None:
         piece = self._piece * 2
-        got = 0
+        received = 0
         async with self._client.stream(self._container, STREAM_NAME) as download:
             if download.status != 200:
                 raise Failed(f"answered {download.status}")
             async for part in download:
-                if not (got // MIB) % COMPARED_EVERY:
-                    at = got % MIB
-                    if part != piece[at : at + len(part)]:
+                if not (received // MIB) % COMPARED_EVERY:
+                    offset = received % MIB
+                    if part != piece[offset : offset + len(part)]:
                         raise Failed("wrong bytes")
-                got += len(part)
-        if got != self._size:
+                received += len(part)
+        if received != self._size:
             raise Failed("wrong length")

@@ -25,7 +25,7 @@ def policy_target(row: Row) -> dict[str, str]:
 
 
 async def get_visible_row(
-    db: Connection, context: RequestContext, table: sa.Table, name: str, resource_type: str
+    db: Connection, context: RequestContext, table: sa.Table, resource_id: str, resource_type: str
 ) -> Row:
     """Return a row that the caller may see.
 
@@ -33,17 +33,17 @@ async def get_visible_row(
         Fault: The row is missing or invisible (404). This is never converted to a 403.
     """
     context.absence_is_open = True
-    row = await rows.by_id(db, table, name)
+    row = await rows.by_id(db, table, resource_id)
     if row is None or not is_visible(context, row):
-        raise resource_not_found(resource_type, name[:80])
+        raise resource_not_found(resource_type, resource_id[:80])
     return row
 
 
 async def get_authorized_row(
-    db: Connection, context: RequestContext, table: sa.Table, name: str, resource_type: str
+    db: Connection, context: RequestContext, table: sa.Table, resource_id: str, resource_type: str
 ) -> Row:
     """Return a visible row like `get_visible_row`, and enforce the route's policy rule on it."""
-    row = await get_visible_row(db, context, table, name, resource_type)
+    row = await get_visible_row(db, context, table, resource_id, resource_type)
     context.allow(of=policy_target(row))
     return row
 

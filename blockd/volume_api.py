@@ -158,7 +158,7 @@ class VolumeAPI:
             row = await _allowed(db, block_context, volume_id)
             if row["size"] < size_gb:
                 await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
-                wait_s, job = (
+                deadline_s, job_kind = (
                     await references.change_deadline_s(db, row["engine_id"]),
                     "volume.extend",
                 )
@@ -166,9 +166,9 @@ class VolumeAPI:
                     db,
                     self._service,
                     block_context,
-                    job,
+                    job_kind,
                     volume_id,
-                    deadline_s=wait_s,
+                    deadline_s=deadline_s,
                     size=size_gb,
                     unmarked=True,
                 )
@@ -382,7 +382,7 @@ async def _allowed(db: Connection, context: RequestContext, volume_id: str) -> R
 
 
 async def _volume(db: Connection, row: Row) -> Volume:
-    kind = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
+    type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
     return Volume(
         id=row["id"],
         status=row["status"],
@@ -391,7 +391,7 @@ async def _volume(db: Connection, row: Row) -> Volume:
         multiattach=row["multiattach"],
         name=row["name"] or "",
         project_id=row["project_id"],
-        volume_type=kind["name"] if kind else "",
+        volume_type=type_row["name"] if type_row else "",
         image_properties=row["image_metadata"] or {},
         contents_id=row["engine_id"],
     )
@@ -399,8 +399,8 @@ async def _volume(db: Connection, row: Row) -> Volume:
 
 def _snapshot(row: Row, parent: Row) -> Snapshot:
     location = Location(row["engine_id"], row["engine_snapshot_id"])
-    about = parent["image_metadata"] or {}
-    return Snapshot(row["id"], row["status"], row["size"], location, about)
+    image_properties = parent["image_metadata"] or {}
+    return Snapshot(row["id"], row["status"], row["size"], location, image_properties)
 
 
 def _connector(host: str, device: str) -> Row:

@@ -77,19 +77,19 @@ class OpenStack:
         """
         path = f"/identity/v3/role_assignments?include_names&scope.project.id={self.project_id}"
         assignments = (await self.call("GET", path, as_machine=True))["role_assignments"]
-        people = [
+        admins = [
             assignment
             for assignment in assignments
             if "user" in assignment and assignment["role"]["name"] == "admin"
         ]
-        if not people:
+        if not admins:
             text = f"no user has the admin role on project {self.project_id} any more"
             raise NotFound("NoAdministrator", text)
-        first = self._secrets.user.rpartition(":")[2]
+        original_name = self._secrets.user.rpartition(":")[2]
         chosen = min(
-            people,
+            admins,
             key=lambda assignment: (
-                assignment["user"]["name"] != first,
+                assignment["user"]["name"] != original_name,
                 assignment["user"]["name"],
             ),
         )
@@ -127,8 +127,8 @@ class OpenStack:
 
     async def find_by_name(self, path: str, kind: str, name: str) -> Body | None:
         """Return the first item of a collection with this name, or None."""
-        joint = "&" if "?" in path else "?"
-        listing = await self.call("GET", f"{path}{joint}name={quote(name, safe='')}")
+        separator = "&" if "?" in path else "?"
+        listing = await self.call("GET", f"{path}{separator}name={quote(name, safe='')}")
         rows: list[Body] = listing[kind]
         return next((row for row in rows if row["name"] == name), None)
 
@@ -141,8 +141,8 @@ class OpenStack:
         path = f"/compute/v2.1/os-services?binary=nova-compute&host={quote(name, safe='')}"
         services = (await self.call("GET", path))["services"]
         if any(service["forced_down"] for service in services):
-            again = f"openstack compute service set --up {name} nova-compute"
-            raise Conflict("DeclaredDown", f"this host was forced down; to undo that, run: {again}")
+            undo_command = f"openstack compute service set --up {name} nova-compute"
+            raise Conflict("DeclaredDown", f"this host was forced down; to undo that, run: {undo_command}")
         return True if any(service["state"] == "up" for service in services) else None
 
 

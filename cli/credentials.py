@@ -100,10 +100,10 @@ def _problem(installation: Installation, name: str, state: str) -> str:
     # Imported here because it is slow to load and rarely needed.
     from cli.cloud.up import command_line_for
 
-    new = f"run `{command_line_for(installation)('password')}` to reset it"
+    reset_hint = f"run `{command_line_for(installation)('password')}` to reset it"
     if state in REASONS:
-        return f"{REASONS[state].format(name)}: {new}"
+        return f"{REASONS[state].format(name)}: {reset_hint}"
     store_hint = (
         f"run `{command_line_for(installation)('password --prompt')}` to store it on this machine"
     )
-    return f"the password of {name} has been changed: {store_hint}, {new}"
+    return f"the password of {name} has been changed: {store_hint}, {reset_hint}"

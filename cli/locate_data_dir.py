@@ -56,9 +56,9 @@ def canonical_data_dir(data: Path) -> Path:
     installation = Installation(data)
     try:
         process = Path(f"/proc/{int(installation.pid_file.read_text())}")
-        words = (process / "cmdline").read_bytes().split(b"\0")
-        began = words.index(b"cli.supervisor")
-        running_path = Path(os.fsdecode(words[words.index(b"--data", began) + 1]))
+        argv = (process / "cmdline").read_bytes().split(b"\0")
+        module_index = argv.index(b"cli.supervisor")
+        running_path = Path(os.fsdecode(argv[argv.index(b"--data", module_index) + 1]))
         if process.stat().st_uid != installation.pid_file.stat().st_uid:
             # Another user's process has reused the PID, so its arguments are untrusted.
             return data
@@ -115,6 +115,6 @@ def _homes() -> Iterator[Path]:
             yield Path(pwd.getpwnam(caller).pw_dir)
 
 
-def _noted(note: Path) -> Iterator[Path]:
+def _noted(file: Path) -> Iterator[Path]:
     with contextlib.suppress(OSError, ValueError):
-        yield Path(os.fsdecode(note.read_bytes()).removesuffix("\n"))
+        yield Path(os.fsdecode(file.read_bytes()).removesuffix("\n"))

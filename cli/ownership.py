@@ -26,11 +26,11 @@ def restore_owner(installation: Installation) -> None:
     # Imported here because it is slow to load.
     from noded.device_cluster_record import device_paths
 
-    places = {installation.data}
+    directories = {installation.data}
     with contextlib.suppress(RingstackError):
         # The ring may place devices outside the data directory.
-        places |= set(device_paths(installation))
-    for directory in places:
+        directories |= set(device_paths(installation))
+    for directory in directories:
         with contextlib.suppress(FileNotFoundError):
             owner = directory.stat()
             if owner.st_uid:
@@ -73,9 +73,9 @@ def check_ownership(installation: Installation) -> None:
         if os.geteuid() in {0, installation.pid_file.stat().st_uid}:
             return
         pid_path = installation.pid_file
-        ways = (pid_path, *pid_path.parents, *pid_path.resolve().parents)
+        components = (pid_path, *pid_path.parents, *pid_path.resolve().parents)
         if foreign_path := next(
-            (component for component in ways if component.lstat().st_uid not in {0, os.geteuid()}),
+            (component for component in components if component.lstat().st_uid not in {0, os.geteuid()}),
             None,
         ):
             raise Refused(
@@ -85,8 +85,8 @@ def check_ownership(installation: Installation) -> None:
                     "this command with `sudo`"
                 ),
             )
-        runs = installation.supervisor_pid() is not None
+        is_running = installation.supervisor_pid() is not None
         text = (
-            "runs the cloud in" if runs else "was running, before an unclean shutdown, the cloud in"
+            "runs the cloud in" if is_running else "was running, before an unclean shutdown, the cloud in"
         )
         raise RootRequired(f"root {text}", installation.data)

@@ -54,9 +54,9 @@ class ComputeApp(App):
             request.context["old"] = "v2"
             request.headers.pop(HEADER.encode(), None)
             request.headers.pop(OLD_HEADER.encode(), None)
-        old = request.header(OLD_HEADER)
-        if old is not None and request.header(HEADER) is None:
-            request.headers[HEADER.encode()] = f"compute {old}".encode("latin-1")
+        legacy_version = request.header(OLD_HEADER)
+        if legacy_version is not None and request.header(HEADER) is None:
+            request.headers[HEADER.encode()] = f"compute {legacy_version}".encode("latin-1")
         response = await super().handle(request)
         version = request.context.get("microversion")
         if version is not None:

@@ -78,8 +78,8 @@ class ConsoleProxy:
             if not websocket.is_offered(request):
                 return _response(200, *read_static_file(path))
             if is_same_origin(request):
-                talk = partial(self._relay, path, token_of(request))
-                return websocket.WebSocketUpgrade(talk, "binary")
+                relay = partial(self._relay, path, token_of(request))
+                return websocket.WebSocketUpgrade(relay, "binary")
         except NotFound as error:
             return _response(404, "text/plain", error.message.encode())
         return _response(403, "text/plain", b"another site's page opens no console")
@@ -97,9 +97,9 @@ class ConsoleProxy:
             identity = msgspec.convert(row["identity"], Identity)
             self._check(identity)
             daemons = self._service.daemons
-            async with daemons.console(row["host"], row["server_id"], kind) as line:
+            async with daemons.console(row["host"], row["server_id"], kind) as console:
                 await _run_until_first_completes(
-                    _show(client, line), _relay_input(client, line), self._watch(identity)
+                    _show(client, console), _relay_input(client, console), self._watch(identity)
                 )
         except RingstackError as error:
             log.info("a console ends: %s", error.message)
@@ -119,15 +119,15 @@ class ConsoleProxy:
             self._check(identity)
 
 
-async def _show(client: WebSocket, line: ConsoleConnection) -> None:
+async def _show(client: WebSocket, console: ConsoleConnection) -> None:
     while True:
-        if data := await line.read():
+        if data := await console.read():
             await client.send(data)
 
 
-async def _relay_input(client: WebSocket, line: ConsoleConnection) -> None:
+async def _relay_input(client: WebSocket, console: ConsoleConnection) -> None:
     async for data in client:
-        await line.write(data)
+        await console.write(data)
 
 
 async def _run_until_first_completes(*coroutines: Coroutine[None, None, None]) -> None:
@@ -174,19 +174,19 @@ def read_static_file(path: str) -> tuple[str, bytes]:
     if path in PAGE_FILES:
         return KINDS[PAGE_FILES[path].suffix], PAGE_FILES[path].read_bytes()
     parts = [part for part in path.split("/") if part]
-    kind = KINDS.get(Path(path).suffix)
-    if kind is None or not parts or any(part.startswith(".") for part in parts):
+    content_type = KINDS.get(Path(path).suffix)
+    if content_type is None or not parts or any(part.startswith(".") for part in parts):
         raise NotFound("NoPage", "there is no such page")
     for root in NOVNC:
         file_path = root.joinpath(*parts)
         if file_path.is_file() and file_path.resolve().is_relative_to(root.resolve()):
-            return kind, file_path.read_bytes()
+            return content_type, file_path.read_bytes()
     raise NotFound("NoPage", "there is no such page")
 
 
-def _response(status: int, kind: str, body: bytes) -> Response:
+def _response(status: int, content_type: str, body: bytes) -> Response:
     headers = [
-        ("Content-Type", kind),
+        ("Content-Type", content_type),
         ("Content-Security-Policy", POLICY),
         ("X-Content-Type-Options", "nosniff"),
         ("Referrer-Policy", "no-referrer"),

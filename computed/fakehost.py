@@ -38,7 +38,7 @@ async def serve(options: argparse.Namespace) -> None:
     directory = installation.data / "fakehosts"
     make_directory(directory)
     name = options.host or config.node
-    names = [name] if options.count == 1 else [f"{name}-{at}" for at in range(options.count)]
+    names = [name] if options.count == 1 else [f"{name}-{index}" for index in range(options.count)]
     fakes: list[FakeHypervisor] = []
 
     def holder(server_id: str) -> FakeHypervisor:
@@ -56,8 +56,8 @@ async def serve(options: argparse.Namespace) -> None:
         )
         fakes.append(FakeHypervisor(env, capacity))
         commands = CommandLog(directory / f"{host_name}.json")
-        reach = LinkedApi(link, host_name)
-        loops.append(Agent(host_name, fakes[-1], reach, commands).run_forever())
+        api = LinkedApi(link, host_name)
+        loops.append(Agent(host_name, fakes[-1], api, commands).run_forever())
         meters_path, read_statistics = directory / f"{host_name}.meters", fakes[-1].statistics
         meters = partial(
             open_meters, env, host_name, read_statistics, link, meters_path, installation

@@ -41,7 +41,7 @@ def not_implemented(feature: str) -> Fault:
     return Fault(501, f"{feature} is not supported.")
 
 
-def error_message(body: Any, otherwise: str = "The request was rejected.") -> str:
+def error_message(body: Any, default: str = "The request was rejected.") -> str:
     """Extract the message from another service's error body, in any API's format."""
     while isinstance(body, dict):
         if isinstance(body.get("message"), str):
@@ -50,4 +50,4 @@ def error_message(body: Any, otherwise: str = "The request was rejected.") -> st
         if not inner:
             break
         body = inner[0]
-    return otherwise
+    return default

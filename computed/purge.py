@@ -25,15 +25,15 @@ async def purge_expired(db: Connection, now_us: int, kept_max: int = RETAINED_MA
     rank = sa.func.row_number().over(
         partition_by=table.c.project_id, order_by=table.c.deleted_us.desc()
     )
-    gone = (
+    deleted = (
         sa.select(table.c.id, table.c.deleted_us, rank.label("place"))
         .where(table.c.deleted_us > 0)
         .subquery()
     )
-    old = sa.select(gone.c.id).where(
-        (gone.c.deleted_us < now_us - RETENTION_US) | (gone.c.place > kept_max)
+    expired = sa.select(deleted.c.id).where(
+        (deleted.c.deleted_us < now_us - RETENTION_US) | (deleted.c.place > kept_max)
     )
-    expired_ids = [row["id"] for row in await rows.fetch_all(db, old)]
+    expired_ids = [row["id"] for row in await rows.fetch_all(db, expired)]
     for start in range(0, len(expired_ids), DELETE_BATCH_SIZE):
         ids = expired_ids[start : start + DELETE_BATCH_SIZE]
         await rows.delete(db, servers.ACTIONS, servers.ACTIONS.c.server_id.in_(ids))

@@ -138,14 +138,14 @@ POWER_NUMBERS = {
 
 def status_of(vm_state: str, task_state: str | None) -> str:
     """Return the `status` that clients see for a VM state and task state."""
-    words = STATUSES[vm_state]
-    return words.get(task_state or "", words[""])
+    statuses = STATUSES[vm_state]
+    return statuses.get(task_state or "", statuses[""])
 
 
 def states_of(status: str) -> list[str]:
     """Return the VM states that can map to a status, or none for an unknown status."""
     normalized = status.upper()
-    return [state for state, words in STATUSES.items() if normalized in words.values()]
+    return [state for state, statuses in STATUSES.items() if normalized in statuses.values()]
 
 
 def action_conflict(

@@ -39,8 +39,8 @@ async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str
     nic_rows = await rows.fetch_all(db, sa.select(nics).where(nics.c.port_id.in_(port_ids)))
     ports_by_id = await get_ports(db, service, nic_rows)
     server = servers.TABLE
-    homes = sa.select(server.c.host).where(server.c.id.in_([nic["server_id"] for nic in nic_rows]))
-    for host in (await db.execute(homes)).scalars() if nic_rows else ():
+    hosts_query = sa.select(server.c.host).where(server.c.id.in_([nic["server_id"] for nic in nic_rows]))
+    for host in (await db.execute(hosts_query)).scalars() if nic_rows else ():
         notify_host(db, service, host)
     for nic in nic_rows:
         port = ports_by_id.get(nic["port_id"])
@@ -65,9 +65,9 @@ async def volumes_extended(service: Service, db: Connection, volume_ids: Sequenc
             row, row["power"], "resize_disk", disk["attachment_id"]
         )
         owner = service.context(row["project_id"], row["user_id"])
-        doing = ActionStart("extend_volume", "disk.grow", row["task_state"])
+        action = ActionStart("extend_volume", "disk.grow", row["task_state"])
         number = columns["command_number"]
-        await servers.begin(db, service, owner, row, doing, columns, number=number)
+        await servers.begin(db, service, owner, row, action, columns, number=number)
         after_commit(db, "compute", service.wake)
 
 

@@ -23,14 +23,14 @@ _LINES: WeakKeyDictionary[asyncio.AbstractEventLoop, FairLock] = WeakKeyDictiona
 
 async def yield_to_others() -> None:
     """Yield to the event loop, queueing fairly with other long computations."""
-    line = _LINES.setdefault(asyncio.get_running_loop(), FairLock())
-    async with line:
+    lock = _LINES.setdefault(asyncio.get_running_loop(), FairLock())
+    async with lock:
         await asyncio.sleep(0)
 
 
-async def in_turns(items: Iterable[T], at_once: int) -> AsyncIterator[T]:
-    """Iterate over `items`, yielding to other tasks after every `at_once` items."""
+async def in_turns(items: Iterable[T], batch_size: int) -> AsyncIterator[T]:
+    """Iterate over `items`, yielding to other tasks after every `batch_size` items."""
     for number, item in enumerate(items, 1):
         yield item
-        if number % at_once == 0:
+        if number % batch_size == 0:
             await yield_to_others()

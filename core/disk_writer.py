@@ -85,8 +85,8 @@ class Writer:
         self._thread: threading.Thread | None = None
         self._ended_s = self._took_s = 0.0  # End time and duration of the last operation.
 
-    def run_now(self, work: Callable[[], None]) -> bool:
-        """Run `work` inline if the disk is fast and idle at least half of the time.
+    def run_now(self, operation: Callable[[], None]) -> bool:
+        """Run `operation` inline if the disk is fast and idle at least half of the time.
 
         Otherwise do nothing and return False.
 
@@ -95,7 +95,7 @@ class Writer:
         """
         if self._took_s >= min(SWIFT_S, time.monotonic() - self._ended_s) or not self._alone():
             return False
-        error = self._timed(work)
+        error = self._timed(operation)
         if error is not None:
             raise error
         return True
@@ -105,34 +105,34 @@ class Writer:
         began_s = self._began_s
         return began_s is not None and time.monotonic() - began_s > STALLED_S
 
-    def submit(self, work: Callable[[], None]) -> asyncio.Future[None]:
-        """Run `work` in the thread and return a future for its completion or exception."""
+    def submit(self, operation: Callable[[], None]) -> asyncio.Future[None]:
+        """Run `operation` in the thread and return a future for its completion or exception."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, name="sync", daemon=True)
             self._thread.start()
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._queue.put((future, work))
+        self._queue.put((future, operation))
         return future
 
     def _run(self) -> None:
         while True:
-            future, work = self._queue.get()
-            error = self._timed(work)
+            future, operation = self._queue.get()
+            error = self._timed(operation)
             with contextlib.suppress(RuntimeError):  # The loop was closed in the meantime.
                 future.get_loop().call_soon_threadsafe(_finish, future, error)
 
-    def _timed(self, work: Callable[[], None]) -> OSError | None:
+    def _timed(self, operation: Callable[[], None]) -> OSError | None:
         begins_s = self._began_s = time.monotonic()
-        error = _error_of(work)
+        error = _error_of(operation)
         self._began_s, self._ended_s = None, time.monotonic()
         self._took_s = self._ended_s - begins_s
         return error
 
 
-def _error_of(work: Callable[[], None]) -> OSError | None:
-    """Run `work` and return any exception as an OSError, so that no waiter hangs."""
+def _error_of(operation: Callable[[], None]) -> OSError | None:
+    """Run `operation` and return any exception as an OSError, so that no waiter hangs."""
     try:
-        work()
+        operation()
     except OSError as failure:
         return failure
     except Exception as failure:

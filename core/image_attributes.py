@@ -20,20 +20,20 @@ ATTRIBUTES = frozenset(
 RESERVED_PREFIX = "os_glance_"
 
 
-def properties_of(texts: Mapping[str, Any]) -> dict[str, str]:
+def properties_of(metadata: Mapping[str, Any]) -> dict[str, str]:
     """Return the entries that are free-form properties, not attributes or reserved."""
     return {
         name: value
-        for name, value in texts.items()
+        for name, value in metadata.items()
         if name not in ATTRIBUTES
         and not name.startswith(RESERVED_PREFIX)
         and isinstance(value, str)
     }
 
 
-def new_image(texts: Mapping[str, Any], attributes: Mapping[str, Any]) -> dict[str, Any]:
-    """Return an image-create body from trusted `attributes` and a tenant's `texts`.
+def new_image(metadata: Mapping[str, Any], attributes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an image-create body from trusted `attributes` and a tenant's `metadata`.
 
     The tenant's entries can only become properties.
     """
-    return {**properties_of(texts), **attributes}
+    return {**properties_of(metadata), **attributes}

@@ -293,8 +293,8 @@ class Installation:
         if path.is_relative_to(self.data):
             return path
         parts = path.parts[1:]
-        ends = (self.data.joinpath(*parts[start:]) for start in range(len(parts)))
-        return next((candidate for candidate in ends if (candidate / IDENTITY).exists()), path)
+        candidates = (self.data.joinpath(*parts[start:]) for start in range(len(parts)))
+        return next((candidate for candidate in candidates if (candidate / IDENTITY).exists()), path)
 
     def takes_device(self, path: Path, begun: tuple[str, ...] = ()) -> bool:
         """Return True if a new device may be created at `path`, following symlinks.
@@ -336,8 +336,8 @@ class Installation:
 
     def settled(self) -> bool:
         """Return True unless a supervisor is currently starting or stopping."""
-        is_there = self.supervisor_pid() is not None
-        return not is_there or (self.state_file.exists() and not self.stopping_file.exists())
+        is_running = self.supervisor_pid() is not None
+        return not is_running or (self.state_file.exists() and not self.stopping_file.exists())
 
     def process_runs(self, pid: int, module: str) -> bool:
         """Return True if process `pid` is running `module` for this data directory.

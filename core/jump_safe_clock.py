@@ -27,11 +27,11 @@ class JumpSafeClock:
     def read_us(self, wall_us: int, steady_s: float) -> int:
         """Return the trusted time, which is never later than `wall_us`."""
         steady_us = int(steady_s * SECOND_US)
-        ahead_us = wall_us - steady_us
-        if ahead_us > self._ahead_us + NO_LEAP_US:
-            if self._leap is None or ahead_us > self._leap[0] + NO_LEAP_US:
-                self._leap = ahead_us, steady_s
+        offset_us = wall_us - steady_us
+        if offset_us > self._ahead_us + NO_LEAP_US:
+            if self._leap is None or offset_us > self._leap[0] + NO_LEAP_US:
+                self._leap = offset_us, steady_s
             if steady_s - self._leap[1] < LASTING_S:
                 return steady_us + self._ahead_us
-        self._ahead_us, self._leap = ahead_us, None
+        self._ahead_us, self._leap = offset_us, None
         return wall_us

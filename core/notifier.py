@@ -62,6 +62,6 @@ class Feeds:
 
     def wake(self, name: str | None) -> None:
         """Wake the waiters of a named notifier; None is ignored."""
-        feed = self._feeds.get(name or "")
-        if feed is not None:
-            feed.wake()
+        notifier = self._feeds.get(name or "")
+        if notifier is not None:
+            notifier.wake()

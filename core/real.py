@@ -261,10 +261,10 @@ class RealFile:
         """Read in a thread of the reader pool."""
         return await self._in_pool(lambda: self.read_now(offset, length))
 
-    async def _in_pool(self, work: Callable[[], T]) -> T:
-        """Run `work` in the reader pool, keeping the descriptor open until it ends."""
+    async def _in_pool(self, operation: Callable[[], T]) -> T:
+        """Run `operation` in the reader pool, keeping the descriptor open until it ends."""
         self._reading += 1
-        reading = asyncio.get_running_loop().run_in_executor(self._reader, work)
+        reading = asyncio.get_running_loop().run_in_executor(self._reader, operation)
         reading.add_done_callback(self._read_ended)
         return await asyncio.shield(reading)
 
@@ -469,17 +469,17 @@ def check_writable(directory: Path) -> None:
         )
 
 
-def is_empty(directory: Path, but: tuple[str, ...] = ()) -> bool:
+def is_empty(directory: Path, ignored: tuple[str, ...] = ()) -> bool:
     """Return True if a directory exists and is empty apart from `lost+found`.
 
-    Names that match the glob patterns in `but` are also ignored.
+    Names that match the glob patterns in `ignored` are also ignored.
     """
-    usual = ("lost+found", *but)
+    patterns = ("lost+found", *ignored)
     try:
         names = [entry.name for entry in directory.iterdir()]
     except OSError:
         return False
-    return all(any(fnmatchcase(name, pattern) for pattern in usual) for name in names)
+    return all(any(fnmatchcase(name, pattern) for pattern in patterns) for name in names)
 
 
 def make_directory(path: Path) -> None:

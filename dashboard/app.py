@@ -178,25 +178,25 @@ CSP_HOST = re.compile(r"[A-Za-z0-9.-]+")  # Host names that the CSP grammar can 
 class Console:
     """Web console that renders its pages from the cloud's APIs."""
 
-    def __init__(self, site: ConsoleContext) -> None:
-        self._site = site
+    def __init__(self, console: ConsoleContext) -> None:
+        self._site = console
 
     async def handle(self, request: Request) -> Response:
         """Handle a browser request and add the security headers to the response."""
-        visit = PageRequest(self._site, request, {})
+        context = PageRequest(self._site, request, {})
         request_id = request.context["id"] = f"req-{uuid_text(self._site.env)}"
         try:
-            response = await self._dispatch(visit)
+            response = await self._dispatch(context)
         except BodyTruncated:
             raise
         except RingstackError as error:
-            response = await self._error_page(visit, error)
+            response = await self._error_page(context, error)
         except Exception:
             log.exception("%s %s failed (%s)", request.method, request.path, request_id)
             text = f"Internal console error. See the log for request {request_id}.\n".encode()
             response = Response(500, [("Content-Type", "text/plain")], text)
         response.headers += [
-            ("Content-Security-Policy", POLICY.format(source_of(visit.object_site))),
+            ("Content-Security-Policy", POLICY.format(source_of(context.object_site))),
             ("x-openstack-request-id", request_id),
             ("X-Content-Type-Options", "nosniff"),
             ("Referrer-Policy", "same-origin"),
@@ -208,8 +208,8 @@ class Console:
         compress(request, response)
         return response
 
-    async def _dispatch(self, visit: PageRequest) -> Response:
-        request = visit.request
+    async def _dispatch(self, context: PageRequest) -> Response:
+        request = context.request
         path = request.path.removeprefix(PREFIX)
         if path.startswith("/assets/"):
             stamp, _, name = path.removeprefix("/assets/").partition("/")
@@ -219,145 +219,145 @@ class Console:
             return asset_response
         method = "GET" if request.method == "HEAD" else request.method
         if path == "/ticket" and method == "POST":
-            return await self._ticket(visit)
+            return await self._ticket(context)
         if method != "GET" and not login.is_same_origin(request):
             message = f"The request did not come from the console at {request.site}{PREFIX}."
             raise Refused("OtherOrigin", message)
         if path == "/login":
             if method != "POST":
-                return _log_in_page(visit)
-            await visit.read_form(login.FORM_BYTES_MAX)
-            return await self._log_in(visit)
+                return _log_in_page(context)
+            await context.read_form(login.FORM_BYTES_MAX)
+            return await self._log_in(context)
         if path == "/enter":
             if method == "POST":
-                await visit.read_form(login.FORM_BYTES_MAX)
-            return self._redeem_ticket(visit)
-        visit.set_session(await login.session_of(visit, login.token_of(request)))
-        session = visit.session
+                await context.read_form(login.FORM_BYTES_MAX)
+            return self._redeem_ticket(context)
+        context.set_session(await login.session_of(context, login.token_of(request)))
+        session = context.session
         if method == "POST" and not path.endswith("/sign"):
-            await visit.read_form()
+            await context.read_form()
         if path == "/logout" and method == "POST":
-            await login.log_out(visit, session)
+            await login.log_out(context, session)
             return login.redirect(f"{PREFIX}/login", login.set_cookie_header(request, ""))
         if path == "/project" and method == "POST":
-            moved = await login.scope_to_project(visit, session, visit.field("project"))
-            if moved is None:
+            new_session = await login.scope_to_project(context, session, context.field("project"))
+            if new_session is None:
                 return login.redirect(f"{PREFIX}/overview")
             # Revoke the old token, or it would outlive the next logout.
-            await login.log_out(visit, session)
+            await login.log_out(context, session)
             return login.redirect(
-                f"{PREFIX}/overview", login.set_cookie_header(request, moved.token)
+                f"{PREFIX}/overview", login.set_cookie_header(request, new_session.token)
             )
         if path in {"", "/"}:
             return login.redirect(f"{PREFIX}/overview")
-        if (visit.field("shown_in") or visit.query.get("shown_in")) not in {None, session.mark}:
-            now = f"you are now {session.user_name} in {session.project_name or 'no project'}"
+        if (context.field("shown_in") or context.query.get("shown_in")) not in {None, session.mark}:
+            current_login = f"you are now {session.user_name} in {session.project_name or 'no project'}"
             message = (
-                f"No changes were made: the page belongs to another session or project, and {now}."
+                f"No changes were made: the page belongs to another session or project, and {current_login}."
             )
             raise Refused("OtherProject", message)
-        page, visit.path_params = page_of(method, path)
+        page, context.path_params = page_of(method, path)
         if not session.project_id and not path.startswith(WITHOUT_PROJECT):
-            return await show(visit, "no-project.html")
+            return await show(context, "no-project.html")
         if kinds := missing_for_page(path, session.missing_services):
-            return await show(visit, "missing-service.html", 404, kinds=kinds)
-        return await page(visit)
+            return await show(context, "missing-service.html", 404, kinds=kinds)
+        return await page(context)
 
-    async def _log_in(self, visit: PageRequest) -> Response:
-        session, page_context = await login.log_in(visit)
+    async def _log_in(self, context: PageRequest) -> Response:
+        session, template_vars = await login.log_in(context)
         if session is None:
-            return _log_in_page(visit, 401, **page_context)
-        where = login.safe_redirect_target(visit.field("next"))
-        return login.redirect(where, login.set_cookie_header(visit.request, session.token))
+            return _log_in_page(context, 401, **template_vars)
+        destination = login.safe_redirect_target(context.field("next"))
+        return login.redirect(destination, login.set_cookie_header(context.request, session.token))
 
-    async def _ticket(self, visit: PageRequest) -> Response:
+    async def _ticket(self, context: PageRequest) -> Response:
         """Return a one-time login link for the token in the `X-Auth-Token` header.
 
         Pages of other sites cannot send that header.
         """
-        token = visit.request.header("x-auth-token") or ""
-        visit.set_session(await login.session_of(visit, token))
-        ticket = self._site.tickets.create(visit.session)
-        url = f"{visit.request.site}{PREFIX}/enter?{urlencode({'ticket': ticket})}"
+        token = context.request.header("x-auth-token") or ""
+        context.set_session(await login.session_of(context, token))
+        ticket = self._site.tickets.create(context.session)
+        url = f"{context.request.site}{PREFIX}/enter?{urlencode({'ticket': ticket})}"
         return Response(
             200, [("Content-Type", "application/json")], msgspec.json.encode({"url": url})
         )
 
-    def _redeem_ticket(self, visit: PageRequest) -> Response:
+    def _redeem_ticket(self, context: PageRequest) -> Response:
         """Redeem a one-time login link after the user confirms.
 
         The confirmation prevents a link from silently logging the user in to another account.
         """
-        is_sure = visit.request.method == "POST"
-        ticket = visit.field("ticket") or visit.query.get("ticket", "")
+        is_confirmed = context.request.method == "POST"
+        ticket = context.field("ticket") or context.query.get("ticket", "")
         session = self._site.tickets.find(ticket)
         if session is None:
             return _log_in_page(
-                visit, 401, message="This login link has expired or was already used."
+                context, 401, message="This login link has expired or was already used."
             )
-        if not is_sure:
-            return render_anonymous(visit, "redeem-ticket.html", ticket=ticket, session=session)
+        if not is_confirmed:
+            return render_anonymous(context, "redeem-ticket.html", ticket=ticket, session=session)
         self._site.tickets.revoke(ticket)
         return login.redirect(
-            f"{PREFIX}/overview", login.set_cookie_header(visit.request, session.token)
+            f"{PREFIX}/overview", login.set_cookie_header(context.request, session.token)
         )
 
-    async def _error_page(self, visit: PageRequest, error: RingstackError) -> Response:
+    async def _error_page(self, context: PageRequest, error: RingstackError) -> Response:
         """Render the service's error message, or send a logged-out user to the login page."""
-        request = visit.request
+        request = context.request
         if error.code == "LogIn":
             if request.path == f"{PREFIX}/logout":
                 return login.redirect(f"{PREFIX}/login", *login.clear_cookie_headers(request))
             if request.method != "GET":
-                visit.form = {"next": [_referring_page(request)]}
-                return _log_in_page(visit, 401, message=error.message, unsent="yes")
+                context.form = {"next": [_referring_page(request)]}
+                return _log_in_page(context, 401, message=error.message, unsent="yes")
             target = f"{request.path}?{request.query}" if request.query else request.path
-            where = "" if request.path == PREFIX else f"?next={quote(target, safe='')}"
-            return login.redirect(f"{PREFIX}/login{where}", *login.clear_cookie_headers(request))
+            destination = "" if request.path == PREFIX else f"?next={quote(target, safe='')}"
+            return login.redirect(f"{PREFIX}/login{destination}", *login.clear_cookie_headers(request))
         missing = isinstance(error, NotFound)
         status = 404 if missing else 400 if isinstance(error, Refused) else 503
         if error.code == "OtherProject":
             status = 409
-        page_context = {
+        template_vars = {
             "error": error,
             "missing": missing,
             "answers": getattr(error, "__notes__", ()),
         }
         try:
-            return await show(visit, "failure.html", status, **page_context)
+            return await show(context, "failure.html", status, **template_vars)
         except RingstackError:  # The user is not logged in, or the services are down.
             text = f"{error.message}\n".encode()
             return Response(status, [("Content-Type", "text/plain; charset=utf-8")], text)
 
 
-def _log_in_page(visit: PageRequest, status: int = 200, **page_context: str) -> Response:
+def _log_in_page(context: PageRequest, status: int = 200, **template_vars: str) -> Response:
     """Render the login form, keeping the submitted values except the password."""
-    form_values = {name: visit.field(name) for name in ("name", "domain")}
-    following = login.safe_redirect_target(visit.field("next") or visit.query.get("next", ""))
-    fixed = {"message": "", "receipt": "", "expired": "", "unsent": "", **page_context}
-    return render_anonymous(visit, "login.html", status, **form_values, **fixed, next=following)
+    form_values = {name: context.field(name) for name in ("name", "domain")}
+    next_path = login.safe_redirect_target(context.field("next") or context.query.get("next", ""))
+    variables = {"message": "", "receipt": "", "expired": "", "unsent": "", **template_vars}
+    return render_anonymous(context, "login.html", status, **form_values, **variables, next=next_path)
 
 
-def source_of(site: str) -> str:
+def source_of(origin: str) -> str:
     """Return a site as a Content-Security-Policy source expression.
 
     CSP cannot express an IPv6 address or a name containing "_", so those become any host at the
     same port.
     """
-    match = SITE.fullmatch(site)
+    match = SITE.fullmatch(origin)
     if match is None or CSP_HOST.fullmatch(match[2]):
-        return site
+        return origin
     return f"{match[1]}*{match[3] or ''}"
 
 
 def _referring_page(request: Request) -> str:
     """Return the page that submitted the form, or "" if it is unknown or not GET-able."""
-    before = login.referrer_path(request)
+    referrer = login.referrer_path(request)
     try:
-        page_of("GET", before.partition("?")[0].removeprefix(PREFIX))
+        page_of("GET", referrer.partition("?")[0].removeprefix(PREFIX))
     except NotFound:
         return ""
-    return before
+    return referrer
 
 
 def page_of(method: str, path: str) -> tuple[Page, dict[str, str]]:
@@ -375,7 +375,7 @@ def page_of(method: str, path: str) -> tuple[Page, dict[str, str]]:
         variables = {
             segment[1:-1]: unquote(part) for segment, part in pairs if segment.startswith("{")
         }
-        is_named = all(part and "/" not in part for part in variables.values())
-        if is_named and all(segment.startswith("{") or segment == part for segment, part in pairs):
+        has_valid_variables = all(part and "/" not in part for part in variables.values())
+        if has_valid_variables and all(segment.startswith("{") or segment == part for segment, part in pairs):
             return page, variables
     raise NotFound("NoPage", "Page not found.")

@@ -27,10 +27,10 @@ def _link(page: str, resource_id: str) -> str:
     return f"{PREFIX}/{page}/{quote(resource_id, safe='')}"
 
 
-async def _failed_servers(visit: PageRequest) -> list[Failure]:
+async def _failed_servers(context: PageRequest) -> list[Failure]:
     path = f"{servers.TOP}/servers/detail?status=ERROR&limit={LIMIT}"
     reply = raise_for_status(
-        servers.SERVICE, await visit.call_api("GET", path, headers=servers.VERSION)
+        servers.SERVICE, await context.call_api("GET", path, headers=servers.VERSION)
     )
     return [
         Failure(
@@ -42,9 +42,9 @@ async def _failed_servers(visit: PageRequest) -> list[Failure]:
     ]
 
 
-async def _failed_volumes(visit: PageRequest) -> list[Failure]:
+async def _failed_volumes(context: PageRequest) -> list[Failure]:
     # Cinder filters by one status only, and has several error statuses.
-    body = await volumes.call_api(visit, "GET", "/volumes/detail?sort=updated_at:desc&limit=200")
+    body = await volumes.call_api(context, "GET", "/volumes/detail?sort=updated_at:desc&limit=200")
     return [
         Failure(
             f"Volume {volume['name'] or volume['id']} has failed",
@@ -56,8 +56,8 @@ async def _failed_volumes(visit: PageRequest) -> list[Failure]:
     ][:LIMIT]
 
 
-async def _failed_stacks(visit: PageRequest) -> list[Failure]:
-    body = await stacks.call_api(visit, "GET", f"/stacks?status=FAILED&limit={LIMIT}")
+async def _failed_stacks(context: PageRequest) -> list[Failure]:
+    body = await stacks.call_api(context, "GET", f"/stacks?status=FAILED&limit={LIMIT}")
     return [
         Failure(
             f"Stack {stack['stack_name']} has failed",
@@ -68,10 +68,10 @@ async def _failed_stacks(visit: PageRequest) -> list[Failure]:
     ]
 
 
-async def _firing_alarms(visit: PageRequest) -> list[Failure]:
+async def _firing_alarms(context: PageRequest) -> list[Failure]:
     query = urlencode({"q.field": "state", "q.op": "eq", "q.value": "alarm", "limit": LIMIT})
     reply = raise_for_status(
-        alarms.SERVICE, await visit.call_api("GET", f"{alarms.TOP}/alarms?{query}")
+        alarms.SERVICE, await context.call_api("GET", f"{alarms.TOP}/alarms?{query}")
     )
     return [
         Failure(

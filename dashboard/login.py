@@ -49,12 +49,12 @@ def token_of(request: Request) -> str:
 
 def set_cookie_header(request: Request, token: str) -> tuple[str, str]:
     """Return a Set-Cookie header that stores the token, or clears it if empty."""
-    words = [f"{cookie_at(request.site)}={token}", f"Path={PREFIX}", "HttpOnly", "SameSite=Lax"]
+    attributes = [f"{cookie_at(request.site)}={token}", f"Path={PREFIX}", "HttpOnly", "SameSite=Lax"]
     if request.scheme == "https":
-        words.append("Secure")
+        attributes.append("Secure")
     if not token:
-        words.append("Max-Age=0")
-    return "Set-Cookie", "; ".join(words)
+        attributes.append("Max-Age=0")
+    return "Set-Cookie", "; ".join(attributes)
 
 
 def clear_cookie_headers(request: Request) -> list[tuple[str, str]]:
@@ -66,21 +66,21 @@ def clear_cookie_headers(request: Request) -> list[tuple[str, str]]:
     if len(_tokens_of(request)) < 2:
         return [set_cookie_header(request, "")]
     parts = request.path.split("/")
-    above = ["/".join(parts[:end]) for end in range(1, len(parts) + 1)]
+    parent_paths = ["/".join(parts[:end]) for end in range(1, len(parts) + 1)]
     host = request.site.partition("://")[2].partition(":")[0]
     return [
         ("Set-Cookie", f"{cookie_at(request.site)}=; Path={path}; Max-Age=0{domain}")
-        for path in (*above[1:], *(f"{path}/" for path in above))
+        for path in (*parent_paths[1:], *(f"{path}/" for path in parent_paths))
         for domain in ("", f"; Domain={host}")
     ]
 
 
-async def session_of(visit: PageRequest, token: str) -> Session | None:
+async def session_of(context: PageRequest, token: str) -> Session | None:
     """Validate a token and return its session, or None if the token is invalid."""
     if not token or not token.isascii():
         return None
     headers = {"x-auth-token": token, "x-subject-token": token}
-    reply = await visit.call_api("GET", TOKENS, headers=headers)
+    reply = await context.call_api("GET", TOKENS, headers=headers)
     return _session(token, reply) if reply.status == 200 else None
 
 
@@ -93,19 +93,19 @@ def _session(token: str, reply: Reply) -> Session:
     return Session(token, user["id"], user["name"], *scope_fields, roles, absent)
 
 
-async def log_in(visit: PageRequest) -> tuple[Session | None, dict[str, str]]:
+async def log_in(context: PageRequest) -> tuple[Session | None, dict[str, str]]:
     """Authenticate with the submitted login form.
 
     Returns:
         A session and an empty dict, or None and context for the login page. The context has
         `message`, plus `receipt` if a passcode is required or `expired` if the password expired.
     """
-    domain = {"name": visit.field("domain") or "Default"}
-    user: dict[str, Any] = {"name": visit.field("name"), "domain": domain}
-    receipt, passcode = visit.field("receipt"), visit.field("passcode")
-    password, expired = visit.field("password"), visit.field("expired")
+    domain = {"name": context.field("domain") or "Default"}
+    user: dict[str, Any] = {"name": context.field("name"), "domain": domain}
+    receipt, passcode = context.field("receipt"), context.field("passcode")
+    password, expired = context.field("password"), context.field("expired")
     if expired:  # An expired password must be changed first.
-        reply = await set_password(visit, expired, password, visit.field("new"))
+        reply = await set_password(context, expired, password, context.field("new"))
         if reply.status >= 300:
             message = (
                 "The current password is incorrect."
@@ -113,14 +113,14 @@ async def log_in(visit: PageRequest) -> tuple[Session | None, dict[str, str]]:
                 else reason_of(reply.body)
             )
             return None, {"expired": expired, "message": message}
-        password = visit.field("new")
+        password = context.field("new")
     if passcode:
         identity = {"methods": ["totp"], "totp": {"user": {**user, "passcode": passcode}}}
     else:
-        proof = {"user": {**user, "password": password}}
-        identity = {"methods": ["password"], "password": proof}
+        credentials = {"user": {**user, "password": password}}
+        identity = {"methods": ["password"], "password": credentials}
     headers = {RECEIPT: receipt} if receipt and receipt.isascii() else {}
-    reply = await visit.call_api("POST", TOKENS, {"auth": {"identity": identity}}, headers=headers)
+    reply = await context.call_api("POST", TOKENS, {"auth": {"identity": identity}}, headers=headers)
     if reply.status != 201:
         if RECEIPT in reply.headers:
             return None, {"receipt": reply.headers[RECEIPT], "message": "Enter your passcode."}
@@ -134,42 +134,42 @@ async def log_in(visit: PageRequest) -> tuple[Session | None, dict[str, str]]:
             message = f"Invalid user name or {'passcode' if passcode else 'password'}."
         return None, {"message": message}
     session = _session(reply.headers["x-subject-token"], reply)
-    return session if session.project_id else await _scope_to_first_project(visit, session), {}
+    return session if session.project_id else await _scope_to_first_project(context, session), {}
 
 
-async def _scope_to_first_project(visit: PageRequest, session: Session) -> Session:
+async def _scope_to_first_project(context: PageRequest, session: Session) -> Session:
     """Scope an unscoped session to the user's first project, if there is one."""
-    projects = await projects_of(visit, session)
-    scoped_session = await scope_to_project(visit, session, projects[0]["id"]) if projects else None
+    projects = await projects_of(context, session)
+    scoped_session = await scope_to_project(context, session, projects[0]["id"]) if projects else None
     return scoped_session or session
 
 
-async def projects_of(visit: PageRequest, session: Session) -> list[dict[str, Any]]:
+async def projects_of(context: PageRequest, session: Session) -> list[dict[str, Any]]:
     """Return the projects available to the user, sorted by name."""
     headers = {"x-auth-token": session.token}
-    reply = await visit.call_api("GET", "/identity/v3/auth/projects", headers=headers)
+    reply = await context.call_api("GET", "/identity/v3/auth/projects", headers=headers)
     projects: list[dict[str, Any]] = raise_for_status("The identity service", reply).body[
         "projects"
     ]
     return sorted(projects, key=lambda project: str(project["name"]))
 
 
-async def scope_to_project(visit: PageRequest, session: Session, project_id: str) -> Session | None:
+async def scope_to_project(context: PageRequest, session: Session, project_id: str) -> Session | None:
     """Return a session scoped to another project, or None if access is denied."""
     identity = {"methods": ["token"], "token": {"id": session.token}}
     scope = {"project": {"id": project_id}}
-    reply = await visit.call_api("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
+    reply = await context.call_api("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
     return _session(reply.headers["x-subject-token"], reply) if reply.status == 201 else None
 
 
-async def set_password(visit: PageRequest, user_id: str, old: str, new: str) -> Reply:
+async def set_password(context: PageRequest, user_id: str, old: str, new: str) -> Reply:
     """Change a user's password. The old password is the only credential needed."""
     body = {"user": {"original_password": old, "password": new}}
     path = f"/identity/v3/users/{quote(user_id, safe='')}/password"
-    return await visit.call_api("POST", path, body)
+    return await context.call_api("POST", path, body)
 
 
-async def log_in_again(visit: PageRequest, session: Session, password: str) -> Session | None:
+async def log_in_again(context: PageRequest, session: Session, password: str) -> Session | None:
     """Start a new session for the same user and project with a password.
 
     Return None if the password is not sufficient.
@@ -177,20 +177,20 @@ async def log_in_again(visit: PageRequest, session: Session, password: str) -> S
     user = {"id": session.user_id, "password": password}
     identity = {"methods": ["password"], "password": {"user": user}}
     scope = {"scope": {"project": {"id": session.project_id}}} if session.project_id else {}
-    reply = await visit.call_api("POST", TOKENS, {"auth": {"identity": identity, **scope}})
+    reply = await context.call_api("POST", TOKENS, {"auth": {"identity": identity, **scope}})
     return _session(reply.headers["x-subject-token"], reply) if reply.status == 201 else None
 
 
-async def log_out(visit: PageRequest, session: Session) -> None:
+async def log_out(context: PageRequest, session: Session) -> None:
     """Revoke the session's token."""
-    await visit.call_api("DELETE", TOKENS, headers={"x-subject-token": session.token})
+    await context.call_api("DELETE", TOKENS, headers={"x-subject-token": session.token})
 
 
 def referrer_path(request: Request) -> str:
     """Return the path and query of the Referer if it is a console page, otherwise ""."""
     referrer = request.header("referer") or ""
-    is_own = referrer.startswith(f"{request.site}{PREFIX}/")
-    return referrer.removeprefix(request.site) if is_own else ""
+    is_console_page = referrer.startswith(f"{request.site}{PREFIX}/")
+    return referrer.removeprefix(request.site) if is_console_page else ""
 
 
 def is_same_origin(request: Request) -> bool:
@@ -207,10 +207,10 @@ def safe_redirect_target(path: str) -> str:
 
     This prevents open redirects after login.
     """
-    is_own = path.startswith(f"{PREFIX}/") and "//" not in path.partition("?")[0]
-    return path if is_own and "\\" not in path and path.isprintable() else f"{PREFIX}/overview"
+    is_console_page = path.startswith(f"{PREFIX}/") and "//" not in path.partition("?")[0]
+    return path if is_console_page and "\\" not in path and path.isprintable() else f"{PREFIX}/overview"
 
 
-def redirect(where: str, *headers: tuple[str, str]) -> Response:
+def redirect(location: str, *headers: tuple[str, str]) -> Response:
     """Return a 303 redirect, which the browser follows with GET."""
-    return Response(303, [("Location", where), *headers])
+    return Response(303, [("Location", location), *headers])

@@ -72,42 +72,42 @@ class Limit(NamedTuple):
         return f"{size(int(self.used * scale))} of {size(int(self.maximum * scale))}"
 
 
-async def overview(visit: PageRequest) -> Response:
+async def overview(context: PageRequest) -> Response:
     """Render the overview from the services that respond.
 
     Failing services are listed, and services absent from the catalog are skipped.
     """
-    silent: list[str] = []
+    service_errors: list[str] = []
 
-    async def tried(page: str, work: Callable[[], Awaitable[Any]]) -> Any:
+    async def tried(page: str, fetch: Callable[[], Awaitable[Any]]) -> Any:
         try:
-            return await work() if visit.session.offers(page) else None
+            return await fetch() if context.session.offers(page) else None
         except RingstackError as error:
             if error.code == "LogIn":
                 raise
             if error.code != "403":
-                silent.append(error.message)
+                service_errors.append(error.message)
             return None
 
     async def nothing() -> None:
         return None
 
-    is_admin = visit.session.is_admin
+    is_admin = context.session.is_admin
     failure_lists = asyncio.gather(
-        *(tried(page, partial(query, visit)) for page, query in failures.QUERIES.items())
+        *(tried(page, partial(query, context)) for page, query in failures.QUERIES.items())
     )
     account, compute, volumes, cloud, failed = await asyncio.gather(
-        tried("buckets", lambda: visit.objects("HEAD")),
-        tried("servers", lambda: _limits(visit, "The compute service", "/compute/v2.1/limits")),
-        tried("volumes", lambda: _limits(visit, "The volume service", "/volume/v3/limits")),
-        tried("ring", lambda: call_api(visit, "GET", f"/health?slices={SLICES}"))
+        tried("buckets", lambda: context.objects("HEAD")),
+        tried("servers", lambda: _limits(context, "The compute service", "/compute/v2.1/limits")),
+        tried("volumes", lambda: _limits(context, "The volume service", "/volume/v3/limits")),
+        tried("ring", lambda: call_api(context, "GET", f"/health?slices={SLICES}"))
         if is_admin
         else nothing(),
         failure_lists,
     )
     limits = limits_of(account, compute or {}, volumes or {})
     disks = disks_of(cloud["ring"]["devices"]) if cloud else []
-    todos = [
+    items = [
         *(todos_of(cloud) if cloud else ()),
         *(
             Todo("bad", failure.title, failure.reason, failure.link, "View")
@@ -116,18 +116,18 @@ async def overview(visit: PageRequest) -> Response:
         ),
         *limit_warnings(limits),
     ]
-    todos.sort(key=lambda todo: todo.severity != "bad")
-    silent = list(dict.fromkeys(silent))
+    items.sort(key=lambda item: item.severity != "bad")
+    service_errors = list(dict.fromkeys(service_errors))
     findings = cloud["health"]["findings"] if cloud else ()
     ring = cloud["ring"] if cloud else None
     return await show(
-        visit,
+        context,
         "overview.html",
-        headline=summary(cloud, len(todos) + len(silent), visit.session.project_name),
+        headline=summary(cloud, len(items) + len(service_errors), context.session.project_name),
         redundancy=[finding["text"] for finding in findings if finding["name"] == REDUNDANCY],
-        silent=silent,
-        todos=todos[:ITEMS_MAX],
-        more=max(0, len(todos) - ITEMS_MAX),
+        silent=service_errors,
+        todos=items[:ITEMS_MAX],
+        more=max(0, len(items) - ITEMS_MAX),
         resource_counts=resource_summaries(account, compute, volumes),
         limits=sorted(
             (limit for limit in (*limits, *disks) if limit.used), key=lambda limit: -limit.percent
@@ -140,8 +140,8 @@ async def overview(visit: PageRequest) -> Response:
     )
 
 
-async def _limits(visit: PageRequest, service: str, path: str) -> dict[str, int]:
-    reply = raise_for_status(service, await visit.call_api("GET", path))
+async def _limits(context: PageRequest, service: str, path: str) -> dict[str, int]:
+    reply = raise_for_status(service, await context.call_api("GET", path))
     absolute_limits: dict[str, int] = reply.body["limits"]["absolute"]
     return absolute_limits
 
@@ -158,9 +158,9 @@ def limits_of(
         ("Disk space", volumes, "totalGigabytesUsed", "maxTotalVolumeGigabytes", "GB"),
     ]
     limits = [
-        Limit(name, values[used], values[most], unit)
-        for name, values, used, most, unit in quota_fields
-        if values.get(most, -1) >= 0
+        Limit(name, values[used], values[max_key], unit)
+        for name, values, used, max_key, unit in quota_fields
+        if values.get(max_key, -1) >= 0
     ]
     headers = account.headers if account else {}
     if headers.get(QUOTA, "").isdecimal():
@@ -198,49 +198,49 @@ def limit_warnings(limits: Sequence[Limit]) -> list[Todo]:
 def todos_of(cloud: dict[str, Any]) -> list[Todo]:
     """Return an administrator's attention items for a health report, worst first."""
     ring, ring_url = cloud["ring"], f"{PREFIX}/ring"
-    todos = []
+    items = []
     if ring["out_of_reach"]:
         text = "Too few of their disks are online. Restore the offline disks first."
-        todos.append(Todo("bad", headline(ring), text, ring_url, "View"))
-    gone = find_outages(ring["devices"])
-    if ring["missing"] and not gone and not ring["out_of_reach"]:
+        items.append(Todo("bad", headline(ring), text, ring_url, "View"))
+    outages = find_outages(ring["devices"])
+    if ring["missing"] and not outages and not ring["out_of_reach"]:
         text = (
             "Repair restores missing replicas automatically. If the number does not fall, run "
             "`ringstack doctor`."
         )
-        todos.append(Todo("warn", headline(ring), text, ring_url, "View"))
-    reported = {REDUNDANCY, *(f"node {outage.name}" for outage in gone if outage.is_node)}
-    for away in (outage for outage in gone if outage.is_node):
-        disks = f"its {away.disks} disks" if away.disks > 1 else "its disk"
+        items.append(Todo("warn", headline(ring), text, ring_url, "View"))
+    reported = {REDUNDANCY, *(f"node {outage.name}" for outage in outages if outage.is_node)}
+    for node_outage in (outage for outage in outages if outage.is_node):
+        disks = f"its {node_outage.disks} disks" if node_outage.disks > 1 else "its disk"
         text = (
-            f"Handoff disks replace {disks} until it is online. {away.missing:,} replicas are "
+            f"Handoff disks replace {disks} until it is online. {node_outage.missing:,} replicas are "
             "missing."
         )
-        todos.append(Todo("bad", f"Node {away.name} is offline", text, f"{PREFIX}/nodes", "View"))
-    lone = {outage.name for outage in gone if not outage.is_node}
+        items.append(Todo("bad", f"Node {node_outage.name} is offline", text, f"{PREFIX}/nodes", "View"))
+    offline_disks = {outage.name for outage in outages if not outage.is_node}
     for entry in ring["devices"]:
         state = STATES[entry["state"]]
-        if state.severity and (entry["state"] not in UNAVAILABLE_STATES or entry["name"] in lone):
-            lacking = f" {entry['missing']:,} replicas are missing." if entry["missing"] else ""
+        if state.severity and (entry["state"] not in UNAVAILABLE_STATES or entry["name"] in offline_disks):
+            missing_text = f" {entry['missing']:,} replicas are missing." if entry["missing"] else ""
             link = (
                 (f"{ring_url}/change", "Replace…")
                 if entry["state"] in UNAVAILABLE_STATES
                 else (ring_url, "View")
             )
             title = f"Disk {entry['name']}: {state.label[0].lower()}{state.label[1:]}"
-            todos.append(Todo(state.severity, title, state.advice + lacking, *link))
+            items.append(Todo(state.severity, title, state.advice + missing_text, *link))
     for entry in cloud["health"]["findings"]:
-        is_told = entry["name"].startswith("device ") or entry["name"] in reported
-        if is_told or (entry["good"] and not entry["note"]):
+        is_reported = entry["name"].startswith("device ") or entry["name"] in reported
+        if is_reported or (entry["good"] and not entry["note"]):
             continue
         reported.add(entry["name"])
-        sign = "warn" if entry["good"] else "bad"
-        todos.append(Todo(sign, entry["name"], entry["text"], f"{PREFIX}/nodes", "View"))
+        severity = "warn" if entry["good"] else "bad"
+        items.append(Todo(severity, entry["name"], entry["text"], f"{PREFIX}/nodes", "View"))
     if ring["staged"]:
         text = f"{'; '.join(ring['staged'][:3])}. These changes are not applied yet."
         link = f"{ring_url}/change", "Review plan"
-        todos.append(Todo("warn", "Ring changes are staged", text, *link))
-    return sorted(todos, key=lambda todo: todo.severity != "bad")
+        items.append(Todo("warn", "Ring changes are staged", text, *link))
+    return sorted(items, key=lambda item: item.severity != "bad")
 
 
 def summary(cloud: dict[str, Any] | None, attention_count: int, project: str) -> str:

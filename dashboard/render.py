@@ -38,8 +38,8 @@ def size(count: int) -> str:
     value, step = float(count), 0
     while value >= 999.5 and step < len(UNITS) - 1:
         value, step = value / 1000, step + 1
-    places = 0 if not step or value >= 99.95 else 1 if value >= 9.995 else 2
-    return f"{value:.{places}f} {UNITS[step]}"
+    decimals = 0 if not step or value >= 99.95 else 1 if value >= 9.995 else 2
+    return f"{value:.{decimals}f} {UNITS[step]}"
 
 
 def format_latency(us: int) -> str:
@@ -126,23 +126,23 @@ TEMPLATES.tests |= {"harmless": is_harmless, "reachable": is_reachable}
 TEMPLATES.globals |= {"prefix": PREFIX, "curl": CURL, "assets": f"{PREFIX}/assets/{STAMP}"}
 
 
-async def show(visit: PageRequest, template: str, status: int = 200, **context: Any) -> Response:
+async def show(page_request: PageRequest, template: str, status: int = 200, **context: Any) -> Response:
     """Render a page for a logged-in user.
 
     The `projects` for the project switcher are fetched unless the caller passes them.
     """
-    session = visit.session
+    session = page_request.session
     if "projects" not in context:
-        context["projects"] = await projects_of(visit, session)
-    return render_anonymous(visit, template, status, session=session, **context)
+        context["projects"] = await projects_of(page_request, session)
+    return render_anonymous(page_request, template, status, session=session, **context)
 
 
-async def confirm(visit: PageRequest, title: str, warning: str, button: str, back: str) -> Response:
+async def confirm(page_request: PageRequest, title: str, warning: str, button: str, back: str) -> Response:
     """Render a confirmation page that resubmits the form with `sure` added."""
     return await show(
-        visit,
+        page_request,
         "confirm.html",
-        fields=[(name, value) for name, values in visit.form.items() for value in values],
+        fields=[(name, value) for name, values in page_request.form.items() for value in values],
         title=title,
         warning=warning,
         button=button,
@@ -151,13 +151,13 @@ async def confirm(visit: PageRequest, title: str, warning: str, button: str, bac
 
 
 def render_anonymous(
-    visit: PageRequest, template: str, status: int = 200, **context: Any
+    page_request: PageRequest, template: str, status: int = 200, **context: Any
 ) -> Response:
     """Render a template without requiring a session."""
-    text = TEMPLATES.get_template(template).render(visit=visit, **context)
+    text = TEMPLATES.get_template(template).render(visit=page_request, **context)
     if "session" in context:  # Added here so that no form can omit it.
-        mark = f'<input type="hidden" name="shown_in" value="{escape(context["session"].mark)}">'
-        text = FORM.sub(lambda match: match[0] + mark, text)
+        hidden_input = f'<input type="hidden" name="shown_in" value="{escape(context["session"].mark)}">'
+        text = FORM.sub(lambda match: match[0] + hidden_input, text)
     return Response(status, [("Content-Type", "text/html; charset=utf-8")], text.encode())
 
 
@@ -168,25 +168,25 @@ def compress(request: Request, response: Response) -> None:
     traffic. Cross-site requests are therefore not compressed, except over plain HTTP, which is
     readable anyway. Responses to form posts, which can contain secrets, are never compressed.
     """
-    is_ours = request.scheme == "http" or request.header("sec-fetch-site") in {
+    is_safe = request.scheme == "http" or request.header("sec-fetch-site") in {
         "same-origin",
         "none",
     }
     accepted = "gzip" in (request.header("accept-encoding") or "")
     body = response.body
-    if request.method != "GET" or not is_ours or not accepted or not isinstance(body, bytes):
+    if request.method != "GET" or not is_safe or not accepted or not isinstance(body, bytes):
         return
     if len(body) >= PACKED_BYTES_MIN:
         response.body = gzip.compress(body, PACKED_LEVEL, mtime=0)
         response.headers += [("Content-Encoding", "gzip"), ("Vary", "Accept-Encoding")]
 
 
-def asset(name: str, stamp: str) -> Response | None:
+def asset(name: str, assets_hash: str) -> Response | None:
     """Return a style sheet or script as an immutable, cacheable response.
 
-    Return None if the name is unknown or `stamp` is not the current asset hash.
+    Return None if the name is unknown or `assets_hash` is not the current asset hash.
     """
-    if name not in ASSETS or stamp != STAMP:
+    if name not in ASSETS or assets_hash != STAMP:
         return None
     cache_control = "public, max-age=31536000, immutable"
     return Response(

@@ -75,9 +75,9 @@ class PageRequest:
     """Browser request with its query, form, session and API helpers."""
 
     def __init__(
-        self, site: ConsoleContext, request: Request, path_variables: Mapping[str, str]
+        self, console: ConsoleContext, request: Request, path_variables: Mapping[str, str]
     ) -> None:
-        self.site = site
+        self.site = console
         self.request = request
         self.path_params = path_variables  # Variables of the route's path.
         self.query = {name: values[0] for name, values in parse_qs(request.query).items()}
@@ -138,11 +138,11 @@ class PageRequest:
         path, _, query = target.partition("?")
         streamed = isinstance(body, Body)
         data = b"" if body is None or streamed else msgspec.json.encode(body)
-        sent = {"content-type": JSON, "accept": JSON, **(headers or {})}
+        request_headers = {"content-type": JSON, "accept": JSON, **(headers or {})}
         if self._session is not None:
-            sent.setdefault("x-auth-token", self._session.token)
+            request_headers.setdefault("x-auth-token", self._session.token)
         request = Request(
-            method, path, query, {n.lower().encode(): v.encode() for n, v in sent.items()}
+            method, path, query, {n.lower().encode(): v.encode() for n, v in request_headers.items()}
         )
         request.peer, request.scheme = self.request.peer, self.request.scheme
         # URLs in API responses must use the host that the browser used.
@@ -177,12 +177,12 @@ class PageRequest:
         path = "/".join(("/v1", account, *(quote(name) for name in names)))
         if query:
             path += "?" + urlencode(query)
-        sent = {
+        request_headers = {
             "X-Auth-Token": self.session.token,
             "Accept": "application/json",
             **(headers or {}),
         }
-        response = await self.site.objects.call(method, path, body, headers=sent)
+        response = await self.site.objects.call(method, path, body, headers=request_headers)
         reply = Reply(response.status, response.headers, response.json())
         return raise_for_status("The object store", reply, response.body.decode("utf-8", "replace"))
 
@@ -225,18 +225,18 @@ def with_request_id(error: RingstackError, headers: Mapping[str, str]) -> Ringst
     return error
 
 
-async def delete_each(chosen: Sequence[str], end: Callable[[str], Awaitable[Any]]) -> None:
-    """Call `end` for each selected item, ignoring items that no longer exist.
+async def delete_each(selected: Sequence[str], delete: Callable[[str], Awaitable[Any]]) -> None:
+    """Call `delete` for each selected item, ignoring items that no longer exist.
 
     All items are attempted before the first RingstackError is raised.
     """
-    refused: list[RingstackError] = []
-    for item in chosen:
+    errors: list[RingstackError] = []
+    for item in selected:
         try:
-            await end(item)
+            await delete(item)
         except NotFound:
             continue
         except RingstackError as error:
-            refused.append(error)
-    if refused:
-        raise refused[0]
+            errors.append(error)
+    if errors:
+        raise errors[0]

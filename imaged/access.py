@@ -44,14 +44,14 @@ def allow(context: RequestContext, image: VisibleImage, rule: str | None = None)
     Raises:
         Fault: 403 if the rule fails, or 404 if the caller may not see the image.
     """
-    about = sight.target(image.row, context.identity, member=image.member)
+    target = sight.target(image.row, context.identity, member=image.member)
     name = rule or context.rule
-    if not context.is_allowed(name, about):
+    if not context.is_allowed(name, target):
         context.absence_is_open = True
-        if name == "get_image" or not context.is_allowed("get_image", about):
+        if name == "get_image" or not context.is_allowed("get_image", target):
             raise images.image_not_found(image.row["id"])
         raise forbidden(f"You are not authorized to complete {name} action.")
-    context.allow(name, about)
+    context.allow(name, target)
 
 
 def is_allowed(context: RequestContext, image: VisibleImage, rule: str) -> bool:
@@ -84,8 +84,8 @@ def check_property_access(service: Service, context: RequestContext, verb: str, 
 def check_visibility(context: RequestContext, row: Row, visibility: Any, *, member: bool) -> None:
     """Raise Fault 403 if policy forbids setting public or community visibility."""
     rule = {"public": "publicize_image", "community": "communitize_image"}.get(visibility)
-    about = sight.target({**row, "visibility": visibility}, context.identity, member=member)
-    if rule is not None and not context.is_allowed(rule, about):
+    target = sight.target({**row, "visibility": visibility}, context.identity, member=member)
+    if rule is not None and not context.is_allowed(rule, target):
         raise forbidden(f"You are not authorized to complete {rule} action.")
 
 

@@ -124,12 +124,12 @@ def create_service(service: Library, authenticate: Authenticate, address: str) -
 
     `address` (`http://host:port`) is the base URL for requests that do not name a host.
     """
-    worker, intake = create_worker(service)
+    worker, uploader = create_worker(service)
     resources = (
         Info(service),
         Schemas(),
         Images(service),
-        Data(service, Contents(service), intake),
+        Data(service, Contents(service), uploader),
         Imports(service),
         Members(service),
         Tags(service),

@@ -87,11 +87,11 @@ def data_runs(piece: bytes) -> list[tuple[int, int]]:
     """Return the (offset, length) runs of blocks that are not all zeros."""
     runs: list[tuple[int, int]] = []
     view = memoryview(piece)
-    for step in range(0, len(piece), len(ZEROS)):
-        large = view[step : step + len(ZEROS)]
-        if large == ZEROS[: len(large)]:
+    for window_start in range(0, len(piece), len(ZEROS)):
+        window = view[window_start : window_start + len(ZEROS)]
+        if window == ZEROS[: len(window)]:
             continue
-        for offset in range(step, step + len(large), BLOCK_BYTES):
+        for offset in range(window_start, window_start + len(window), BLOCK_BYTES):
             block = view[offset : offset + BLOCK_BYTES]
             if block == ZEROS[: len(block)]:
                 continue
@@ -105,16 +105,16 @@ def data_runs(piece: bytes) -> list[tuple[int, int]]:
 async def rechunk(chunks: AsyncIterator[bytes], size: int = PIECE_BYTES) -> AsyncIterator[bytes]:
     """Regroup a stream into pieces of `size` bytes; the last may be shorter."""
     parts: list[bytes] = []
-    gathered = 0
+    buffered_bytes = 0
     async for chunk in chunks:
         parts.append(chunk)
-        gathered += len(chunk)
-        while gathered >= size:
+        buffered_bytes += len(chunk)
+        while buffered_bytes >= size:
             buffered = b"".join(parts)
             yield buffered[:size]
             parts = [buffered[size:]]
-            gathered -= size
-    if gathered:
+            buffered_bytes -= size
+    if buffered_bytes:
         yield b"".join(parts)
 
 
@@ -145,16 +145,16 @@ class Contents:
             await disk.close()
 
     async def _fill(self, disk: Disk, chunks: AsyncIterator[bytes], size_max: int) -> Stored:
-        digests = Digests()
+        hasher = Digests()
         async for piece in rechunk(chunks):
-            offset = digests.size
+            offset = hasher.size
             if offset + len(piece) > size_max:
                 raise too_large(size_max)
             if offset + len(piece) > disk.size:
                 await disk.resize(round_up_to_block(offset + len(piece)))
             runs = await self._service.env.offload(lambda piece=piece: data_runs(piece))  # type: ignore[misc]
             digesting = asyncio.ensure_future(
-                self._service.env.offload(lambda piece=piece: digests.add(piece))  # type: ignore[misc]
+                self._service.env.offload(lambda piece=piece: hasher.add(piece))  # type: ignore[misc]
             )
             try:
                 for begin, length in runs:
@@ -162,7 +162,7 @@ class Contents:
             finally:
                 await digesting
         await disk.flush()
-        return digests.stored()
+        return hasher.stored()
 
     async def freeze(self, volume_id: str, *, raw: bool = False) -> None:
         """Make a volume, or its raw conversion, immutable by taking its snapshot."""
@@ -202,29 +202,29 @@ class Contents:
 
     async def digest(self, volume_id: str, size: int) -> Stored:
         """Compute a frozen volume's digests at idle CPU priority, without reading holes."""
-        digests = Digests()
+        hasher = Digests()
         disk = await self.view(volume_id, frozen=True)
         try:
-            while digests.size < size:
+            while hasher.size < size:
                 for extent in await disk.extents(
-                    digests.size, min(WINDOW_BYTES, disk.size - digests.size)
+                    hasher.size, min(WINDOW_BYTES, disk.size - hasher.size)
                 ):
-                    await self._digest(digests, disk, extent, size)
+                    await self._digest(hasher, disk, extent, size)
         finally:
             await disk.close()
-        return digests.stored()
+        return hasher.stored()
 
-    async def _digest(self, digests: Digests, disk: Disk, extent: Extent, size: int) -> None:
+    async def _digest(self, hasher: Digests, disk: Disk, extent: Extent, size: int) -> None:
         """Hash one extent, whose last block may extend beyond `size`."""
         offload = self._service.env.offload
         end = min(extent.offset + extent.length, size)
-        while digests.size < end:
-            left = end - digests.size
+        while hasher.size < end:
+            remaining = end - hasher.size
             if extent.data:
-                piece = bytes(await disk.read(digests.size, min(READ_BYTES, left)))
-                await offload(partial(digests.add, piece), idle=True)
+                piece = bytes(await disk.read(hasher.size, min(READ_BYTES, remaining)))
+                await offload(partial(hasher.add, piece), idle=True)
             else:
-                await offload(partial(digests.add_zeros, min(HOLE_BYTES, left)), idle=True)
+                await offload(partial(hasher.add_zeros, min(HOLE_BYTES, remaining)), idle=True)
 
     async def discard(self, volume_id: str) -> None:
         """Delete a volume and its raw conversion.

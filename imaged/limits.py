@@ -43,11 +43,11 @@ async def check_quota(db: Connection, owner: str | None, requested: Mapping[str,
     """
     if not owner or owner == PROJECT_ID:
         return
-    limited = {quota.COUNT: IMAGES_PER_PROJECT_MAX, **await get_project_limits(db, owner)}
-    if limited.keys() & requested.keys():
+    project_limits = {quota.COUNT: IMAGES_PER_PROJECT_MAX, **await get_project_limits(db, owner)}
+    if project_limits.keys() & requested.keys():
         used = quota.usage(await images.list_sizes(db, owner))
-        for resource, more in requested.items():
-            quota.check(limited, used, resource, more)
+        for resource, amount in requested.items():
+            quota.check(project_limits, used, resource, amount)
 
 
 async def check_bytes(db: Connection, row: Row, size: int) -> float:
@@ -57,9 +57,9 @@ async def check_bytes(db: Connection, row: Row, size: int) -> float:
         The bytes remaining in the quota, or infinity if there is no limit.
     """
     owner, resource = row["owner"], quota.quota_resource_for(row["status"])
-    limited = await get_project_limits(db, owner) if owner and owner != PROJECT_ID else {}
-    if limited.get(resource, -1) < 0:
+    project_limits = await get_project_limits(db, owner) if owner and owner != PROJECT_ID else {}
+    if project_limits.get(resource, -1) < 0:
         return math.inf
     used = quota.usage(await images.list_sizes(db, owner))
-    quota.check(limited, used, resource, quota.mib(size))
-    return (limited[resource] - used[resource]) * quota.MIB
+    quota.check(project_limits, used, resource, quota.mib(size))
+    return (project_limits[resource] - used[resource]) * quota.MIB

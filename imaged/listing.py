@@ -70,14 +70,14 @@ def parse_list_query(query: Query) -> ListQuery:
         raise bad_request(f"Invalid status: {member_status[:80]}")
     if "changes-since" in query:
         raise bad_request('The "changes-since" filter is no longer available on v2.')
-    tests = [_predicate(name, value) for name, value in _filters(query).items()]
+    predicates = [_predicate(name, value) for name, value in _filters(query).items()]
     tags = [value.strip() for name, value in query.fields if name == "tag"]
     if tags:
-        tests.append(lambda row: set(tags) <= set(row["tags"]))
+        predicates.append(lambda row: set(tags) <= set(row["tags"]))
     if "os_hidden" not in query:
-        tests.append(lambda row: not row["os_hidden"])
+        predicates.append(lambda row: not row["os_hidden"])
     return ListQuery(
-        tuple(tests),
+        tuple(predicates),
         order_of(query, SORT_KEYS),
         limit_of(query),
         query.marker(),
@@ -214,7 +214,7 @@ def is_listed(
         visibility_matches = bool(row["visibility"] == request.visibility)
     else:
         visibility_matches = is_owner or row["visibility"] != "community"
-    return visibility_matches and all(test(row) for test in request.tests)
+    return visibility_matches and all(predicate(row) for predicate in request.tests)
 
 
 class Page(NamedTuple):
@@ -229,17 +229,17 @@ def page(
 ) -> Page:
     """Sort rows and return the page after `marker`; raise Fault 400 if it is unknown."""
     rows = list(candidates)
-    last = order[-1].descending
-    for column, descending in reversed((*order, Order("created_us", last), Order("id", last))):
+    last_descending = order[-1].descending
+    for column, descending in reversed((*order, Order("created_us", last_descending), Order("id", last_descending))):
         rows.sort(
             key=lambda row, column=column: (row[column] is not None, row[column]),  # type: ignore[misc]
             reverse=descending,
         )
     begin = 0
     if marker is not None:
-        places = [index for index, row in enumerate(rows) if row["id"] == marker]
-        if not places:
+        indexes = [index for index, row in enumerate(rows) if row["id"] == marker]
+        if not indexes:
             raise bad_request(f"Invalid marker: {marker[:80]} could not be found.")
-        begin = places[0] + 1
-    cut = rows[begin : begin + limit]
-    return Page(cut, cut[-1]["id"] if cut and len(cut) == limit else None)
+        begin = indexes[0] + 1
+    page_rows = rows[begin : begin + limit]
+    return Page(page_rows, page_rows[-1]["id"] if page_rows and len(page_rows) == limit else None)

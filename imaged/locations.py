@@ -108,8 +108,8 @@ async def adopt(service: Service, job: Row) -> Finish:
         Refused: The snapshot cannot be used.
         Unavailable: Storage is temporarily unavailable.
     """
-    task, contents = job["parameters"], Contents(service)
-    source = parse_location(task["url"])
+    params, image_store = job["parameters"], Contents(service)
+    source = parse_location(params["url"])
     assert source is not None, "it was checked when the job was written"
     async with service.database.write() as db:
         row = await images.get(db, job["subject_id"])
@@ -120,23 +120,23 @@ async def adopt(service: Service, job: Row) -> Finish:
         volume_id = service.new_volume_id()
         await rows.update(db, images.TABLE, row["id"], {"volume_id": volume_id})
     async with job_queue.discard_on_abort(service, volume_id):
-        size = await contents.adopt(volume_id, source.volume_id, source.snapshot_id)
+        size = await image_store.adopt(volume_id, source.volume_id, source.snapshot_id)
 
     async def finish(db: Connection) -> None:
-        now = await images.get(db, row["id"])
-        if now is None:
+        current = await images.get(db, row["id"])
+        if current is None:
             return
         try:  # The size starts to count now, and other images may have used up the quota.
-            await limits.check_quota(db, now["owner"], {quota.SIZE: quota.mib(size)})
+            await limits.check_quota(db, current["owner"], {quota.SIZE: quota.mib(size)})
         except Fault as fault:
             await on_adopt_failure(service, db, job, fault.message)
             return
-        status = states.IMPORTING if task["waits"] else states.ACTIVE
+        status = states.IMPORTING if params["waits"] else states.ACTIVE
         content_columns = {"size": size, "virtual_size": size, "os_hash_algo": HASH_ALGORITHM}
         await images.change(
-            db, now, service.now_us(), status=status, task_id=None, **content_columns
+            db, current, service.now_us(), status=status, task_id=None, **content_columns
         )
-        await rows.update(db, tasks.TABLE, task["task_id"], {"status": states.PROCESSING})
+        await rows.update(db, tasks.TABLE, params["task_id"], {"status": states.PROCESSING})
         await job_queue.add(
             db, service, job_queue.job(service, job_queue.HASH, row["id"], row["owner"])
         )
@@ -182,10 +182,10 @@ async def wait_for_boot_form(service: Service, row: Row) -> Row:
                 await request_boot_form(db, service, row)
         await asyncio.sleep(POLL_EVERY_S)
         async with service.database.read() as db:
-            now = await rows.by_id(db, images.TABLE, row["id"])
-        if now is None:
+            current = await rows.by_id(db, images.TABLE, row["id"])
+        if current is None:
             raise images.image_not_found(row["id"])
-        row, pending = now, boot_form_state(now) == states.WANTED
+        row, pending = current, boot_form_state(current) == states.WANTED
     if boot_form_state(row) == states.IMPOSSIBLE:
         raise conflict(_no_boot_form_reason(row))
     return row
@@ -196,15 +196,15 @@ def boot_form_state(row: Row, *, again: bool = False) -> str:
 
     With `again`, a failed conversion counts as WANTED so that it is retried.
     """
-    how = bootable(row["disk_format"], row["container_format"])
-    if how is None:
+    source_format = bootable(row["disk_format"], row["container_format"])
+    if source_format is None:
         return states.IMPOSSIBLE
-    if how == "raw":
+    if source_format == "raw":
         return states.READY
-    tried = row["boot_form"] == states.READY or (
+    is_final = row["boot_form"] == states.READY or (
         row["boot_form"] == states.IMPOSSIBLE and not again
     )
-    return str(row["boot_form"]) if tried else states.WANTED
+    return str(row["boot_form"]) if is_final else states.WANTED
 
 
 def _no_boot_form_reason(row: Row) -> str:

@@ -43,12 +43,12 @@ def usage(images: Iterable[Mapping[str, Any]]) -> dict[str, int]:
     }
 
 
-def check(limits: Mapping[str, int], used: Mapping[str, int], resource: str, more: int = 1) -> None:
-    """Raise Fault 413 if `more` units of a resource would exceed its limit."""
+def check(limits: Mapping[str, int], used: Mapping[str, int], resource: str, amount: int = 1) -> None:
+    """Raise Fault 413 if `amount` units of a resource would exceed its limit."""
     limit = limits.get(resource, -1)
-    if limit >= 0 and used[resource] + more > limit:
+    if limit >= 0 and used[resource] + amount > limit:
         raise Fault(
             413,
-            f"Project is over its limit for {resource}: {used[resource]} used, {more} more "
+            f"Project is over its limit for {resource}: {used[resource]} used, {amount} more "
             f"requested, limit {limit}.",
         )

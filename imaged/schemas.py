@@ -28,14 +28,14 @@ def _with_description(schema: Schema, description: str) -> Schema:
     return {**schema, "description": description}
 
 
-def _text(description: str, most: int | None = None) -> Schema:
-    return {**TEXT, "description": description, **({"maxLength": most} if most else {})}
+def _text(description: str, max_length: int | None = None) -> Schema:
+    return {**TEXT, "description": description, **({"maxLength": max_length} if max_length else {})}
 
 
 def _nullable(
-    kind: str, description: str, most: int | None = None, *, given: bool = True
+    kind: str, description: str, max_length: int | None = None, *, given: bool = True
 ) -> Schema:
-    bound = {"maxLength": most} if most else {}
+    bound = {"maxLength": max_length} if max_length else {}
     return {
         "type": ["null", kind],
         "description": description,
@@ -173,12 +173,12 @@ def collection(name: str, item: Schema, *, by_name: bool = False) -> Schema:
     """Return the schema of a list of items, or of a dictionary if `by_name` is set."""
     definitions = {"definitions": item["definitions"]} if "definitions" in item else {}
     item = {key: value for key, value in item.items() if key != "definitions"}
-    many = (
+    container = (
         {"type": "object", "additionalProperties": item}
         if by_name
         else {"type": "array", "items": item}
     )
-    properties = {name: many, "first": TEXT, "next": TEXT, "schema": TEXT}
+    properties = {name: container, "first": TEXT, "next": TEXT, "schema": TEXT}
     return {"name": name, "properties": properties, "links": COLLECTION_LINKS, **definitions}
 
 

@@ -31,7 +31,7 @@ NOT_ASKED, WANTED, READY, IMPOSSIBLE = "", "wanted", "ready", "impossible"
 PENDING, PROCESSING, SUCCESS, FAILURE = "pending", "processing", "success", "failure"
 
 
-def check_transition(status: str, to: str) -> None:
+def check_transition(status: str, new_status: str) -> None:
     """Raise Fault 409 if the status transition is not allowed."""
-    if to not in TRANSITIONS[status]:
-        raise conflict(f"Image status transition from {status} to {to} is not allowed")
+    if new_status not in TRANSITIONS[status]:
+        raise conflict(f"Image status transition from {status} to {new_status} is not allowed")

@@ -28,11 +28,11 @@ def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
     worker = Worker(
         service, job_queue.JOBS, handlers, tidy=tasks.delete_expired, side_by_side=CONCURRENT_JOBS
     )
-    contents = Contents(service)
-    uploader = Uploader(service, contents, worker)
-    allowed = GuardedClient(service.settings.networks(), service.settings.download_ports)
-    importer = Importer(service, uploader, Fetcher(allowed))
-    converter = Converter(service, contents)
+    image_store = Contents(service)
+    uploader = Uploader(service, image_store, worker)
+    http_client = GuardedClient(service.settings.networks(), service.settings.download_ports)
+    importer = Importer(service, uploader, Fetcher(http_client))
+    converter = Converter(service, image_store)
 
     async def convert(_: Service, job: Row) -> Finish:
         return await _convert(service, converter, job)

@@ -92,14 +92,14 @@ class DaemonMeasures:
         try:
             async with asyncio.timeout(CALL_S):
                 await self._connect()
-                rest, piece = await self._exchange_frame(operation, body)
-                pieces = [piece]
-                while rest:
-                    rest, piece = await self._exchange_frame(wire.CONTINUE, wire.encode(rest))
-                    pieces.append(piece)
+                continuation, chunk = await self._exchange_frame(operation, body)
+                chunks = [chunk]
+                while continuation:
+                    continuation, chunk = await self._exchange_frame(wire.CONTINUE, wire.encode(continuation))
+                    chunks.append(chunk)
         except TimeoutError:
             raise Unavailable("NoAnswer", "the meter daemon did not respond in time") from None
-        return msgspec.msgpack.decode(pieces[0] if len(pieces) == 1 else b"".join(pieces))
+        return msgspec.msgpack.decode(chunks[0] if len(chunks) == 1 else b"".join(chunks))
 
     async def _exchange_frame(self, operation: int, body: bytes) -> tuple[int, bytes]:
         """Exchange one frame; return the continuation number (0 if none) and the chunk."""

@@ -89,10 +89,10 @@ async def serve(data: Path) -> None:
     await cluster.wait_up(CONNECT_S)
     metrics_port = await daemon.serve_metrics(Metrics(point_store.gauges))
     daemon.report_ready({"metrics": metrics_port})
-    keeping = asyncio.create_task(point_store.store())
+    maintenance = asyncio.create_task(point_store.store())
     stop_task = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
-    await daemon.while_running(stop_task, [keeping])
-    keeping.cancel()
+    await daemon.while_running(stop_task, [maintenance])
+    maintenance.cancel()
     calls.frames.close()
     cluster.close()
 

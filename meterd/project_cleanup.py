@@ -41,12 +41,12 @@ def subscribe(service: Service) -> None:
 
 
 async def _silence(service: Service, db: Connection, project_id: str) -> None:
-    silent = {"enabled": False, "due_us": None}
-    await rows.update_where(db, alarms.TABLE, silent, alarms.TABLE.c.project_id == project_id)
+    disabled = {"enabled": False, "due_us": None}
+    await rows.update_where(db, alarms.TABLE, disabled, alarms.TABLE.c.project_id == project_id)
     for table in (JOBS.table, alarms.QUOTAS):
         await rows.delete(db, table, table.c.project_id == project_id)
-    by = Requester(SERVICE.project_id, SERVICE.user_id)
-    job = Job(service.new_id(), KIND, project_id, by, service.now_us(), FOLLOW_S, 0, {})
+    requester = Requester(SERVICE.project_id, SERVICE.user_id)
+    job = Job(service.new_id(), KIND, project_id, requester, service.now_us(), FOLLOW_S, 0, {})
     await JOBS.add(db, job)
     after_commit(db, "alarms", service.wake)
 
@@ -55,10 +55,10 @@ async def purge_project(service: Service, row: Row) -> Finish:
     """Delete the telemetry data of a project, one batch per transaction."""
     while True:
         async with service.database.write() as db:
-            lost = await _delete_batch(db, row["subject_id"])
-        if lost is None:
+            deleted_metrics = await _delete_batch(db, row["subject_id"])
+        if deleted_metrics is None:
             return finish_unchanged
-        await metrics.delete_points(service, lost)
+        await metrics.delete_points(service, deleted_metrics)
 
 
 async def _delete_batch(db: Connection, project_id: str) -> list[str] | None:
@@ -71,33 +71,33 @@ async def _delete_batch(db: Connection, project_id: str) -> list[str] | None:
     """
 
     async def select_ids(
-        table: sa.Table, most: int, *conditions: sa.ColumnElement[bool]
+        table: sa.Table, limit: int, *conditions: sa.ColumnElement[bool]
     ) -> list[str]:
-        result = await db.execute(sa.select(table.c.id).where(*conditions).limit(most))
+        result = await db.execute(sa.select(table.c.id).where(*conditions).limit(limit))
         return list(result.scalars())
 
-    if names := await select_ids(
+    if ids := await select_ids(
         alarms.TABLE, ALARM_BATCH_SIZE, alarms.TABLE.c.project_id == project_id
     ):
-        for name in names:
+        for name in ids:
             await alarms.remove(db, name)
         return []
-    is_own = sa.func.coalesce(RESOURCES.c.project_id, project_id) == project_id
+    in_project = sa.func.coalesce(RESOURCES.c.project_id, project_id) == project_id
     created_by_project = RESOURCES.c.creator_project_id == project_id
-    if names := await select_ids(
-        RESOURCES, BATCH_SIZE, resources.CURRENT, created_by_project, is_own
+    if ids := await select_ids(
+        RESOURCES, BATCH_SIZE, resources.CURRENT, created_by_project, in_project
     ):
-        return await resources.delete(db, names)
+        return await resources.delete(db, ids)
     of_others = sa.exists().where(
-        RESOURCES.c.id == METRICS.c.resource_id, resources.CURRENT, ~is_own
+        RESOURCES.c.id == METRICS.c.resource_id, resources.CURRENT, ~in_project
     )
     for table, is_owned in (
         (METRICS, (METRICS.c.creator_project_id == project_id) & ~of_others),
         (SERIES, SERIES.c.project_id == project_id),
     ):
-        if names := await select_ids(table, BATCH_SIZE, is_owned):
-            await rows.delete(db, table, table.c.id.in_(names))
-            return names
+        if ids := await select_ids(table, BATCH_SIZE, is_owned):
+            await rows.delete(db, table, table.c.id.in_(ids))
+            return ids
     return None
 
 

@@ -31,9 +31,9 @@ class Searches:
         Raises:
             Unavailable: Waiting and searching together take longer than `timeout_s` seconds.
         """
-        turn = self._project_locks.setdefault(ASKER.get(), asyncio.Lock())
+        lock = self._project_locks.setdefault(ASKER.get(), asyncio.Lock())
         try:
-            async with asyncio.timeout(self.timeout_s), turn, database.read() as db:
+            async with asyncio.timeout(self.timeout_s), lock, database.read() as db:
                 yield db
         except TimeoutError:
             message = "The search timed out: use fewer conditions or request fewer results."

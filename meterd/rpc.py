@@ -33,9 +33,9 @@ class Calls:
     `opened` returns the measures store, and may be slow on its first call.
     """
 
-    def __init__(self, env: Env, key: bytes, opened: Callable[[], Measures]) -> None:
+    def __init__(self, env: Env, key: bytes, open_measures: Callable[[], Measures]) -> None:
         self.frames = FrameServer(env, key, self.handle)
-        self._opened = opened
+        self._opened = open_measures
         self._tasks: set[asyncio.Task[None]] = set()
         self._numbers = itertools.count(1)
         self._continuations: dict[int, memoryview] = {}
@@ -43,10 +43,10 @@ class Calls:
         # Keyed by connection and ticket.
         self._deadlines: dict[tuple[ServerConnection, int], asyncio.Timeout] = {}
         self._verbs: Mapping[int, tuple[Any, Verb]] = {
-            wire.WRITE: (dict[str, Incoming], lambda batch: opened().write(batch)),
-            wire.DELETE: (list[str], lambda metric_ids: opened().delete(metric_ids)),
-            wire.STORE_SIGNED: (SignedBatch, lambda batch: opened().store_signed(batch)),
-            wire.METRIC_IDS: (wire.Page, lambda page: opened().metric_ids(page.after, page.limit)),
+            wire.WRITE: (dict[str, Incoming], lambda batch: open_measures().write(batch)),
+            wire.DELETE: (list[str], lambda metric_ids: open_measures().delete(metric_ids)),
+            wire.STORE_SIGNED: (SignedBatch, lambda batch: open_measures().store_signed(batch)),
+            wire.METRIC_IDS: (wire.Page, lambda page: open_measures().metric_ids(page.after, page.limit)),
             wire.CALCULATE: (wire.Request, self._calculate),
         }
 
@@ -77,7 +77,7 @@ class Calls:
                 self._cancel_calculation(connection, msgspec.msgpack.decode(call.body, type=int))
                 connection.reply(call, wire.OK)
                 return
-            kind, verb = self._verbs[call.operation]
+            kind, operation = self._verbs[call.operation]
             argument = msgspec.msgpack.decode(call.body, type=kind)
         except (KeyError, msgspec.MsgspecError) as error:
             log.warning("rejected a malformed call: %s", error)
@@ -86,7 +86,7 @@ class Calls:
         ticket = (connection, argument.ticket if isinstance(argument, wire.Request) else 0)
         try:
             async with asyncio.timeout(CALL_S) as self._deadlines[ticket]:
-                reply = msgspec.msgpack.encode(await verb(argument))
+                reply = msgspec.msgpack.encode(await operation(argument))
         except RingstackError as error:
             self._reply_error(connection, call, error)
         except TimeoutError:

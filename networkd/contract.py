@@ -144,10 +144,10 @@ class Forwarding(msgspec.Struct, frozen=True):
         """True if all external ports map to a single internal port."""
         return self.inside_ports[0] == self.inside_ports[1]
 
-    def inner(self, outer: int) -> int:
+    def inner(self, external_port: int) -> int:
         """Return the internal port to which an external port maps."""
         first = self.inside_ports[0]
-        return first if self.has_single_target else first + outer - self.outside_ports[0]
+        return first if self.has_single_target else first + external_port - self.outside_ports[0]
 
     def check(self) -> None:
         """Raise ValueError if a port range is invalid or the two ranges are incompatible."""

@@ -115,10 +115,10 @@ def boolean(value: Any, name: str) -> bool:
     if isinstance(value, bool):
         return value
     if isinstance(value, int | str):
-        read = str(value).strip().lower()
-        if read in TRUE:
+        normalised = str(value).strip().lower()
+        if normalised in TRUE:
             return True
-        if read in FALSE:
+        if normalised in FALSE:
             return False
     raise invalid_value(name, value, "cannot be converted to boolean")
 

@@ -354,23 +354,23 @@ def _check_dns_name(port: Row, binding: Binding) -> None:
 
 def _group_id(group_rows: Sequence[Row], name: str) -> str:
     """Resolve a group name or ID, raising NotFound if absent or Conflict if ambiguous."""
-    fitting = [row["id"] for row in group_rows if row["id"] == name] or [
+    matches = [row["id"] for row in group_rows if row["id"] == name] or [
         row["id"] for row in group_rows if row["name"] == name
     ]
-    if not fitting:
+    if not matches:
         raise resource_not_found("Security group", name)
-    if len(fitting) > 1:
+    if len(matches) > 1:
         raise in_use(
             "NoUniqueMatch",
             f"Multiple security groups found matching '{name[:80]}'. Use an ID to be more "
             "specific.",
         )
-    return str(fitting[0])
+    return str(matches[0])
 
 
 async def _networks(db: Connection, network_rows: Sequence[Row]) -> list[Network]:
     """Convert network rows to `Network` values, with subnets listed oldest first."""
-    carried = await networks.get_physical_mtus(db)
+    physical_mtus = await networks.get_physical_mtus(db)
     subnets: dict[str, list[str]] = {row["id"]: [] for row in network_rows}
     for subnet in await rows.filter_in(
         db, network.subnet, "network_id", subnets, "created_us", "id"
@@ -380,7 +380,7 @@ async def _networks(db: Connection, network_rows: Sequence[Row]) -> list[Network
         Network(
             id=row["id"],
             name=row["name"],
-            mtu=networks.mtu_of(row, carried),
+            mtu=networks.mtu_of(row, physical_mtus),
             external=row["external"],
             subnet_ids=tuple(subnets[row["id"]]),
             port_security=row["port_security_enabled"],
@@ -392,10 +392,10 @@ async def _networks(db: Connection, network_rows: Sequence[Row]) -> list[Network
 async def _ports(db: Connection, views: Sequence[View]) -> list[Port]:
     """Convert port views to `Port` values with their floating IPs."""
     names = [view["id"] for view in views]
-    leading: dict[str, list[str]] = {}
+    floating_by_port: dict[str, list[str]] = {}
     for row in await rows.filter_in(db, router.floatingip, "port_id", names, "created_us", "id"):
-        leading.setdefault(row["port_id"], []).append(row["floating_ip_address"])
-    return [_port(view, leading.get(view["id"], ())) for view in views]
+        floating_by_port.setdefault(row["port_id"], []).append(row["floating_ip_address"])
+    return [_port(view, floating_by_port.get(view["id"], ())) for view in views]
 
 
 def _port(view: View, floating: Sequence[str] = ()) -> Port:

@@ -95,9 +95,9 @@ def fingerprint(authority_pem: bytes) -> bytes:
     return hashlib.sha256(certificate.public_bytes(Encoding.DER)).digest()
 
 
-def sign(directory: Path, roster: Membership) -> Signed:
+def sign(directory: Path, membership: Membership) -> Signed:
     """Sign a membership list. Raises Refused on any node but the primary."""
-    return Signed(roster, _load_key(directory / AUTHORITY_KEY).sign(signed_bytes(roster)))
+    return Signed(membership, _load_key(directory / AUTHORITY_KEY).sign(signed_bytes(membership)))
 
 
 def verify(authority_pem: bytes, data: bytes | memoryview) -> Signed:

@@ -96,13 +96,13 @@ class RingFiles:
 
             return next_epoch(goal.draft.as_wide_as(newest), newest)
 
-        following = await self._env.offload(build)
-        if following is None:
+        epoch = await self._env.offload(build)
+        if epoch is None:
             with self._store.locked():  # A new target may be set concurrently.
                 if self._store.goal() == goal:
                     self._store.end_goal()
                     log.info("the ring reached its target at epoch %d", newest.number)
-        return following
+        return epoch
 
 
 async def conduct(conductor: Conductor) -> None:

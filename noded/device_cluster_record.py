@@ -144,9 +144,9 @@ async def copy_membership_forever(installation: Installation, trust: Trust) -> N
     last_copied: tuple[int, int] | None = None
     while True:
         rings = RingStore(installation.ring).numbers()
-        now = (trust.roster().version, max(rings, default=0))
-        if now != last_copied:
+        versions = (trust.roster().version, max(rings, default=0))
+        if versions != last_copied:
             data = (trust.directory / ROSTER).read_bytes()
             await asyncio.to_thread(copy_membership_to_devices, installation, data)
-            last_copied = now
+            last_copied = versions
         await asyncio.sleep(EVERY_S)

@@ -87,9 +87,9 @@ class Gossip:
         results = await asyncio.gather(
             *(self._poll_node(peer) for peer in others), return_exceptions=True
         )
-        answering = {peer.name for peer, good in zip(others, results, strict=True) if good is None}
-        fresh = answering - self._responding
-        self._responding = answering if not fresh or self._on_return(fresh) else answering - fresh
+        responding = {peer.name for peer, outcome in zip(others, results, strict=True) if outcome is None}
+        returned = responding - self._responding
+        self._responding = responding if not returned or self._on_return(returned) else responding - returned
         for member, result in zip(others, results, strict=True):
             if isinstance(result, RingstackError):
                 log.debug("node %s: %s", member.name, result.message)
@@ -101,8 +101,8 @@ class Gossip:
                 raise result
 
     def _others(self) -> list[Member]:
-        roster = self._trust.roster()
-        return [member for member in roster.members if member.name != self._node]
+        membership = self._trust.roster()
+        return [member for member in membership.members if member.name != self._node]
 
     async def _poll_membership(self, member: Member) -> tuple[Link, wire.NodeStatus]:
         """Return a node's link and status, and adopt its membership list if it is newer."""
@@ -111,25 +111,25 @@ class Gossip:
             link = Link(self._env, member.address, self._key, trust=self._trust, node=member.name)
             self._links[member] = link
         link.start()
-        standing = wire.decode(await call_node(link, wire.STATUS), wire.NodeStatus)
-        if standing.roster > self._trust.roster().version:
+        status = wire.decode(await call_node(link, wire.STATUS), wire.NodeStatus)
+        if status.roster > self._trust.roster().version:
             await self._accept_membership(await call_node(link, wire.MEMBERSHIP))
-        return link, standing
+        return link, status
 
     async def _poll_node(self, member: Member) -> None:
-        link, standing = await self._poll_membership(member)
-        if standing.throttle.version > self._store.throttle().version:
-            self._store.write_throttle(standing.throttle)
+        link, status = await self._poll_membership(member)
+        if status.throttle.version > self._store.throttle().version:
+            self._store.write_throttle(status.throttle)
         numbers = self._store.numbers()
-        if standing.ring > (numbers[-1] if numbers else 0):
-            body = await call_node(link, wire.EPOCH, wire.encode(standing.ring))
+        if status.ring > (numbers[-1] if numbers else 0):
+            body = await call_node(link, wire.EPOCH, wire.encode(status.ring))
             self._accept_epoch(body, member.name)
         primary_name = self._trust.roster().keeper
-        if primary_name in {member.name, self._node} and standing.keys not in {
+        if primary_name in {member.name, self._node} and status.keys not in {
             b"",
             self._keys.digest(),
         }:
-            await self._compare_keys(link, member.name, standing.keys)
+            await self._compare_keys(link, member.name, status.keys)
 
     async def _compare_keys(self, link: Link, name: str, remote_digest: bytes) -> None:
         """Fetch a node's keys and merge the missing ones, once per pair of digests."""
@@ -222,7 +222,7 @@ async def call_node(link: Link, operation: int, body: bytes = b"") -> bytes:
     if reply.status == wire.OK:
         return bytes(reply.body)
     if reply.status == wire.REFUSED:
-        refusal = wire.decode(reply.body, wire.ErrorReply)
-        raise Conflict(refusal.code, refusal.message)
+        error_reply = wire.decode(reply.body, wire.ErrorReply)
+        raise Conflict(error_reply.code, error_reply.message)
     problem = "cannot be reached" if reply.status == LOST else f"answers {reply.status}"
     raise Unavailable("NoAnswer", f"{link.address} {problem}")

@@ -50,7 +50,7 @@ async def fetch_authority(address: str, fingerprint: bytes, *, wait_s: float = 0
     return pem
 
 
-async def join(address: str, pem: bytes, application: wire.JoinRequest) -> wire.JoinResponse:
+async def join(address: str, pem: bytes, request: wire.JoinRequest) -> wire.JoinResponse:
     """Send a join request, following any node's redirect to the primary node.
 
     Raises:
@@ -63,7 +63,7 @@ async def join(address: str, pem: bytes, application: wire.JoinRequest) -> wire.
     context.load_verify_locations(cadata=pem.decode("ascii"))
     context.verify_mode = ssl.CERT_REQUIRED
     for _ in range(REDIRECTS_MAX):
-        reply = await _call(address, wire.JOIN, wire.encode(application), context)
+        reply = await _call(address, wire.JOIN, wire.encode(request), context)
         if reply.status != wire.ELSEWHERE:
             return wire.decode(_body(reply), wire.JoinResponse)
         address = bytes(reply.body).decode().removeprefix("tls:")
@@ -95,8 +95,8 @@ def _body(reply: Frame) -> bytes:
     if reply.status == wire.OK:
         return bytes(reply.body)
     if reply.status == wire.REFUSED:
-        refusal = wire.decode(reply.body, wire.ErrorReply)
-        raise Conflict(refusal.code, refusal.message)
+        error_reply = wire.decode(reply.body, wire.ErrorReply)
+        raise Conflict(error_reply.code, error_reply.message)
     raise Unavailable("NoAnswer", "the node is not accepting join requests; try again")
 
 

@@ -96,14 +96,14 @@ async def serve(data: Path) -> None:
     if trust is not None:
         server = NodeServer(env, installation, trust, agent.request_pass)
         await server.listen()
-        spread = Gossip(
+        gossip = Gossip(
             env,
             installation,
             trust,
             cluster.install,
             lambda nodes: stage_returning_devices(rings, nodes),
         )
-        tasks.append(asyncio.create_task(spread.run_for_ever()))
+        tasks.append(asyncio.create_task(gossip.run_for_ever()))
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
         tasks.append(
             asyncio.create_task(device_cluster_record.copy_membership_forever(installation, trust))

@@ -50,8 +50,8 @@ def create_cluster(installation: Installation, config: Config) -> None:
         directory, certificate, (directory / AUTHORITY).read_bytes()
     )
     member = Member(config.node, address, config.zone, config.ring_region)
-    roster = Membership(1, config.node, ()).with_member(member)
-    certificate_authority.store_membership(directory, certificate_authority.sign(directory, roster))
+    membership = Membership(1, config.node, ()).with_member(member)
+    certificate_authority.store_membership(directory, certificate_authority.sign(directory, membership))
 
 
 def rename_primary(installation: Installation, config: Config) -> None:
@@ -66,8 +66,8 @@ def rename_primary(installation: Installation, config: Config) -> None:
     )
     certificate_authority.store_certificate(directory, certificate, authority_pem(directory))
     member = Member(config.node, listed.address, config.zone, listed.ring_region)
-    roster = Membership(old.version + 1, config.node, (member,), old.removed)
-    certificate_authority.store_membership(directory, certificate_authority.sign(directory, roster))
+    membership = Membership(old.version + 1, config.node, (member,), old.removed)
+    certificate_authority.store_membership(directory, certificate_authority.sign(directory, membership))
 
 
 def create_token(installation: Installation, now_us: int, valid_s: int = TOKEN_S) -> str:
@@ -100,23 +100,23 @@ def membership_of(installation: Installation) -> Membership:
 
 def require_primary(installation: Installation) -> None:
     """Raise Refused, naming the primary node, unless this node is the primary."""
-    roster = membership_of(installation)
-    if installation.config().node != roster.keeper:
-        member = roster.member(roster.keeper)
+    membership = membership_of(installation)
+    if installation.config().node != membership.keeper:
+        member = membership.member(membership.keeper)
         where = "" if member is None else f" at {member.address}"
         raise Refused(
             "NotKeeper",
-            f"this operation must run on the primary node: use node {roster.keeper}{where}",
+            f"this operation must run on the primary node: use node {membership.keeper}{where}",
         )
 
 
-def require_newest(roster: Membership, epoch: Epoch | None) -> None:
+def require_newest(membership: Membership, epoch: Epoch | None) -> None:
     """Raise Refused if the ring has nodes that the membership list lacks.
 
     A change would then overwrite a newer list. This happens briefly after a restore from an older
     copy, until another node pushes its list.
     """
-    listed = {member.name for member in roster.members} | set(roster.removed)
+    listed = {member.name for member in membership.members} | set(membership.removed)
     unlisted = sorted({device.node for device in epoch.devices} - listed) if epoch else []
     if unlisted:
         raise Refused(
@@ -127,7 +127,7 @@ def require_newest(roster: Membership, epoch: Epoch | None) -> None:
         )
 
 
-def admit(installation: Installation, application: JoinRequest, now_us: int) -> JoinResponse:
+def admit(installation: Installation, request: JoinRequest, now_us: int) -> JoinResponse:
     """Admit a joining node: issue its certificate, list it and stage its devices.
 
     The token is checked and consumed under the ring's lock, so only one of several concurrent
@@ -141,25 +141,25 @@ def admit(installation: Installation, application: JoinRequest, now_us: int) -> 
     require_primary(installation)
     directory, store = installation.identity, RingStore(installation.ring)
     with store.locked():
-        join_token.check(directory, application.secret, now_us)
-        if application.data_format != DATA_FORMAT:
-            text = describe_mismatch("the joining node", application.data_format)
+        join_token.check(directory, request.secret, now_us)
+        if request.data_format != DATA_FORMAT:
+            text = describe_mismatch("the joining node", request.data_format)
             raise Refused("OtherDataFormat", text)
         epoch = store.current()
         if epoch is None:
             raise Refused("NoRing", "the primary node has no ring yet")
-        roster = membership_of(installation)
-        require_newest(roster, epoch)
+        membership = membership_of(installation)
+        require_newest(membership, epoch)
         keys = key_files(installation)
-        if not is_repeated_join(roster, epoch, application.member):
-            roster = roster.with_member(application.member)
+        if not is_repeated_join(membership, epoch, request.member):
+            membership = membership.with_member(request.member)
         certificate = certificate_authority.issue(
-            directory, application.member.name, application.public_key
+            directory, request.member.name, request.public_key
         )
-        draft = with_devices(store.draft(), epoch, application)
-        signed = certificate_authority.sign(directory, roster)
+        draft = with_devices(store.draft(), epoch, request)
+        signed = certificate_authority.sign(directory, membership)
         # Consume the token first. After a crash here, it is lost and cannot admit a second machine.
-        join_token.use(directory, application.secret)
+        join_token.use(directory, request.secret)
         store.write_draft(draft)
         certificate_authority.store_membership(directory, signed)
     config = installation.config()
@@ -178,14 +178,14 @@ def admit(installation: Installation, application: JoinRequest, now_us: int) -> 
     )
 
 
-def is_repeated_join(roster: Membership, epoch: Epoch, member: Member) -> bool:
+def is_repeated_join(membership: Membership, epoch: Epoch, member: Member) -> bool:
     """Return True if an earlier join listed this node, but never gave it a device in the ring.
 
     A join can fail on the new machine after the primary has listed it. The operator may then
     repeat the command with a new token. Name, address and zone must all be the same, so that a
     different machine with the same host name cannot replace a working node.
     """
-    is_listed = roster.member(member.name) == member and member.name != roster.keeper
+    is_listed = membership.member(member.name) == member and member.name != membership.keeper
     return is_listed and not devices_of(epoch.devices, member.name)
 
 
@@ -203,9 +203,9 @@ def key_files(installation: Installation) -> dict[str, bytes]:
     }
 
 
-def with_devices(draft: Draft, epoch: Epoch, application: JoinRequest) -> Draft:
+def with_devices(draft: Draft, epoch: Epoch, request: JoinRequest) -> Draft:
     """Return the staged ring with a new node's devices, replacing any earlier attempt's."""
-    member = application.member
+    member = request.member
     if devices_of(epoch.devices, member.name):
         raise Conflict("NodeHasDevices", f"the ring already has devices for node {member.name}")
     for device in devices_of(draft.devices, member.name):
@@ -213,12 +213,12 @@ def with_devices(draft: Draft, epoch: Epoch, application: JoinRequest) -> Draft:
     used_ids = [device.id for device in (*draft.devices, *draft.lost, *epoch.devices)]
     listen = member.address.removeprefix("tls:")
     for device in new_devices(
-        application.devices,
+        request.devices,
         node=member.name,
         zone=member.zone,
         region=member.ring_region,
-        listen=("tcp:" if application.plain_links else "tls:") + listen,
-        objectd_count=application.objectd_count,
+        listen=("tcp:" if request.plain_links else "tls:") + listen,
+        objectd_count=request.objectd_count,
         first_id=1 + max(used_ids, default=-1),
     ):
         draft = draft.with_device(device)
@@ -238,30 +238,30 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
     require_primary(installation)
     directory, store = installation.identity, RingStore(installation.ring)
     with store.locked():
-        epoch, draft, roster = store.current(), store.draft(), membership_of(installation)
-        require_newest(roster, epoch)
+        epoch, draft, membership = store.current(), store.draft(), membership_of(installation)
+        require_newest(membership, epoch)
         if epoch is None or epoch.joint or store.goal() is not None:
             raise Conflict(
                 "RingChanges",
                 "the ring is being changed: wait for the change to finish (`ringstack ring "
                 "status`), or abort it (`ringstack ring abort`)",
             )
-        member = roster.member(name)
+        member = membership.member(name)
         if member is not None and member.address != address:
-            signed = certificate_authority.sign(directory, roster.with_address(name, address))
+            signed = certificate_authority.sign(directory, membership.with_address(name, address))
 
             all_devices = [*draft.devices, *draft.lost, *epoch.devices]
-            moved = {
+            new_addresses = {
                 device.id: with_host_of(device.address, address)
                 for device in all_devices
                 if device.node == name
             }
             if address.partition(":")[2] in {
-                device_address.partition(":")[2] for device_address in moved.values()
+                device_address.partition(":")[2] for device_address in new_addresses.values()
             }:
                 raise Conflict("AddressTaken", f"a device of node {name} is served at {address}")
-            store.write_draft(draft.readdressed(moved))
-            epoch = epoch.readdressed(moved)
+            store.write_draft(draft.readdressed(new_addresses))
+            epoch = epoch.readdressed(new_addresses)
             store.publish(epoch)
             certificate_authority.store_membership(
                 directory, signed
@@ -300,13 +300,13 @@ def remove(
     store = RingStore(installation.ring)
     with store.locked():
         epoch, draft = store.current(), store.draft()
-        roster = membership_of(installation)
-        require_newest(roster, epoch)
-        without = roster.without(name)
+        membership = membership_of(installation)
+        require_newest(membership, epoch)
+        remaining = membership.without(name)
         holding = () if epoch is None else holders(epoch, name)
         goal = store.goal()
-        coming = devices_of(goal.draft.devices, name) if goal is not None else ()
-        if coming and not (holding or lost):
+        incoming_devices = devices_of(goal.draft.devices, name) if goal is not None else ()
+        if incoming_devices and not (holding or lost):
             raise Conflict(
                 "NodeGetsData",
                 f"a ring change that assigns data to node {name} is under way: remove its "
@@ -324,18 +324,18 @@ def remove(
         if holding:
             assert epoch is not None
             nodes = {name, *(device.node for device in draft.lost)}
-            gone = {device.id for device in epoch.devices if device.node in nodes}
+            lost_ids = {device.id for device in epoch.devices if device.node in nodes}
             store.declare_lost(
-                gone, ", ".join(sorted(nodes)), doubtful=doubtful, accept_loss=accept_loss
+                lost_ids, ", ".join(sorted(nodes)), doubtful=doubtful, accept_loss=accept_loss
             )
         store.write_draft(draft)
         # Stop the ring change in progress from waiting for this node.
-        if goal is not None and coming:
+        if goal is not None and incoming_devices:
             store.write_goal(
                 msgspec.structs.replace(goal, draft=goal.draft.without_node(name, lost=False))
             )
         if not holding:
-            signed = certificate_authority.sign(installation.identity, without)
+            signed = certificate_authority.sign(installation.identity, remaining)
             certificate_authority.store_membership(installation.identity, signed)
     return staged
 
@@ -346,8 +346,8 @@ def holders(epoch: Epoch, name: str) -> tuple[int, ...]:
     for table in epoch.tables.values():
         used.update(table)
     # Data that has just been moved may still be on its source device.
-    for moved in epoch.sources.values():
-        used.update(moved.positions)
+    for sources in epoch.sources.values():
+        used.update(sources.positions)
     return tuple(
         device.id
         for position, device in enumerate(epoch.devices)

@@ -170,7 +170,7 @@ class NodeServer:
         self,
         connection: ServerConnection,
         call: Frame,
-        work: Callable[[], bytes],
+        function: Callable[[], bytes],
         *,
         anywhere: bool = False,
     ) -> None:
@@ -181,14 +181,14 @@ class NodeServer:
         """
 
         async def run_and_reply() -> None:
-            roster = self._trust.roster()
-            primary_member = roster.member(roster.keeper)
-            if not anywhere and roster.keeper != self._config.node and primary_member is not None:
+            membership = self._trust.roster()
+            primary_member = membership.member(membership.keeper)
+            if not anywhere and membership.keeper != self._config.node and primary_member is not None:
                 connection.reply(call, wire.ELSEWHERE, body=primary_member.address.encode())
                 return
             try:
                 async with self._alone:
-                    body = await self._env.offload(work)
+                    body = await self._env.offload(function)
             except RingstackError as error:
                 reply_error(connection, call, error)
             except Exception:
@@ -204,9 +204,9 @@ class NodeServer:
         _spawn(run_and_reply(), self._tasks)
 
     @staticmethod
-    def _reply(connection: ServerConnection, call: Frame, work: Callable[[], bytes]) -> None:
+    def _reply(connection: ServerConnection, call: Frame, function: Callable[[], bytes]) -> None:
         try:
-            connection.reply(call, wire.OK, body=work())
+            connection.reply(call, wire.OK, body=function())
         except RingstackError as error:
             reply_error(connection, call, error)
 
@@ -231,22 +231,22 @@ class NodeServer:
     def _join(self, call: Frame) -> bytes:
         from noded import primary as keeper
 
-        application = wire.decode(call.body, wire.JoinRequest)
-        welcome = keeper.admit(self._installation, application, self._env.wall_us())
+        request = wire.decode(call.body, wire.JoinRequest)
+        response = keeper.admit(self._installation, request, self._env.wall_us())
         log.info(
-            "node %s has joined with %d devices", application.member.name, len(application.devices)
+            "node %s has joined with %d devices", request.member.name, len(request.devices)
         )
-        return wire.encode(welcome)
+        return wire.encode(response)
 
 
-def _spawn(work: Coroutine[None, None, None], tasks: set[asyncio.Task[None]]) -> None:
+def _spawn(coroutine: Coroutine[None, None, None], tasks: set[asyncio.Task[None]]) -> None:
     """Start a task and hold a reference to it in `tasks` until it finishes."""
-    task = asyncio.ensure_future(work)
+    task = asyncio.ensure_future(coroutine)
     tasks.add(task)
     task.add_done_callback(tasks.discard)
 
 
 def reply_error(connection: ServerConnection, call: Frame, error: RingstackError) -> None:
     """Reply to a call with an error's code and message."""
-    refusal = wire.ErrorReply(error.code, error.message)
-    connection.reply(call, wire.REFUSED, body=wire.encode(refusal))
+    error_reply = wire.ErrorReply(error.code, error.message)
+    connection.reply(call, wire.REFUSED, body=wire.encode(error_reply))

@@ -118,14 +118,14 @@ def merge_keyrings(local: Secrets, remote: Secrets) -> Secrets:
 
     No key gets a lower number than it had.
     """
-    places: dict[bytes, int] = {}
+    numbers: dict[bytes, int] = {}
     for secrets in (remote, local):
         for number, secret in secrets.items():
-            places[secret] = max(places.get(secret, 0), number)
-    sealing, staged = local.get(max(local, default=0)), local.get(0)
+            numbers[secret] = max(numbers.get(secret, 0), number)
+    active, staged = local.get(max(local, default=0)), local.get(0)
     merged: dict[int, bytes] = {}
     last = 0
-    order = sorted(places.items(), key=lambda item: (item[0] == sealing, item[1], item[0]))
+    order = sorted(numbers.items(), key=lambda item: (item[0] == active, item[1], item[0]))
     for secret, number in order:
         if secret != staged:
             last = max(last + 1, number)

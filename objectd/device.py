@@ -123,9 +123,9 @@ class Device(IndexedLog):
             OSError: The mark cannot be stored.
         """
         self.flush_stats()
-        tops = [clock_of(self.stats(range_id).top) for range_id in self.ranges()]
+        highest_clocks = [clock_of(self.stats(range_id).top) for range_id in self.ranges()]
         ceiling_us = max(self._stored_ceiling_us, self.acceptor.ceiling_us, promised_us)
-        known_us = max([self.env.wall_us(), ceiling_us, *tops])
+        known_us = max([self.env.wall_us(), ceiling_us, *highest_clocks])
         doubt = known_us + limits.CEILING_AHEAD_US
         log.error(
             "%s: some registers may be missing; resynchronising from other devices",
@@ -181,8 +181,8 @@ class Device(IndexedLog):
         for number in sizes:
             if number < segment:
                 continue
-            for scanned, front in self._segment_records(number, offset if number == segment else 0):
-                self.replay(scanned, front)
+            for scanned, body_prefix in self._segment_records(number, offset if number == segment else 0):
+                self.replay(scanned, body_prefix)
         if any(live for number, live in self._segment_live.items() if number not in sizes):
             # The index may instead predate a compaction, but the two cases cannot be distinguished.
             self._require_rebuild()
@@ -257,11 +257,11 @@ class Device(IndexedLog):
         for scanned in self.log.scan(number, offset, self.lost.append):
             yield scanned, None
 
-    def replay(self, scanned: Scanned, front: bytes | None = None) -> None:
+    def replay(self, scanned: Scanned, body_prefix: bytes | None = None) -> None:
         """Apply one log record. The caller may pass a register's summary and meta from a hint."""
         self.recovered_records += 1
-        body = front or b""
-        if front is None and scanned.header.kind == records.REGISTER:
+        body = body_prefix or b""
+        if body_prefix is None and scanned.header.kind == records.REGISTER:
             size = scanned.header.body_bytes
             at = scanned.position.offset + scanned.position.length - size
             body = self.log.read_record(LogPosition(scanned.position.segment, at, size))
@@ -408,13 +408,13 @@ class Device(IndexedLog):
 
     # -- Writing ----------------------------------------------------------------------------------
 
-    def has_space_for(self, byte_count: int, kept_bytes: int = FULL_RESERVE_BYTES) -> bool:
+    def has_space_for(self, byte_count: int, reserve_bytes: int = FULL_RESERVE_BYTES) -> bool:
         """Return False if writing `byte_count` bytes would use the reserved free space."""
         self._written_since_check += byte_count
-        if self._written_since_check > SPACE_CHECK_BYTES or self._available_bytes <= kept_bytes:
+        if self._written_since_check > SPACE_CHECK_BYTES or self._available_bytes <= reserve_bytes:
             self._free_bytes = self.disk.free_bytes()
             self._written_since_check = byte_count
-        return self._available_bytes > kept_bytes
+        return self._available_bytes > reserve_bytes
 
     @property
     def _available_bytes(self) -> int:
@@ -441,8 +441,8 @@ class Device(IndexedLog):
                 done(result)
                 return
             header = records.RecordHeader(kind, len(key), len(head), body_bytes, wall_us, b"")
-            front = bytes(body[0]) if body and kind == records.REGISTER else b""
-            done(self._apply_written(Scanned(result, header, key, head), front))
+            body_prefix = bytes(body[0]) if body and kind == records.REGISTER else b""
+            done(self._apply_written(Scanned(result, header, key, head), body_prefix))
 
         self.log.append(prefix, body, appended, durable, alone=alone)
 
@@ -483,8 +483,8 @@ class Device(IndexedLog):
             if isinstance(result, OSError):
                 done(result)
             else:
-                front = body if scanned.header.kind == records.REGISTER else b""
-                done(self._apply_written(scanned._replace(position=result), front))
+                body_prefix = body if scanned.header.kind == records.REGISTER else b""
+                done(self._apply_written(scanned._replace(position=result), body_prefix))
 
         self.log.append(raw, (), appended)
 
@@ -516,8 +516,8 @@ class Device(IndexedLog):
         """Write a blob piece durably."""
         stamp = max(call.stamp, self.generation.number)
         head = records.encode_head(BlobHead(call.owner, call.total, call.sums, call.policy, stamp))
-        written = while_counted(self._incoming, (call.blob,), done)
-        self.write(records.BLOB, call.blob + bytes((call.fragment,)), head, (body,), written)
+        on_written = while_counted(self._incoming, (call.blob,), done)
+        self.write(records.BLOB, call.blob + bytes((call.fragment,)), head, (body,), on_written)
 
     def write_drop(
         self,

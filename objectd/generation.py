@@ -154,20 +154,20 @@ class Generation:
             else rows.after_table(rows.REPLACED_TABLE)
         )
         index = self._device.index
-        old = []
+        obsolete_keys = []
         for key, _ in index.scan(rows.REPLACED_TABLE, end):
-            old.append(key)
-            if len(old) == PURGED_MAX:
+            obsolete_keys.append(key)
+            if len(obsolete_keys) == PURGED_MAX:
                 break
-        for key in old:
+        for key in obsolete_keys:
             index.delete(key)
 
     def current(self, after: bytes) -> Iterator[ReferenceRow]:
         """Yield the current registers in key order, starting after `after`."""
         start = rows.REGISTER_TABLE + after + (b"\0" if after else b"")
         for key, value in self._device.index.scan(start, rows.after_table(rows.REGISTER_TABLE)):
-            names = rows.peek_flags(value) & wire.HAS_BLOBS
-            yield ReferenceRow(key[1:], rows.unpack_register(value) if names else None)
+            has_blobs = rows.peek_flags(value) & wire.HAS_BLOBS
+            yield ReferenceRow(key[1:], rows.unpack_register(value) if has_blobs else None)
 
     def replaced(self, after: bytes) -> Iterator[ReferenceRow]:
         """Yield the records replaced since the generation rose, starting after `after`."""
@@ -196,7 +196,7 @@ class Generation:
         Before `done` is called, one entry per blob is appended to `stamps`: the generation, or None
         if the blob is not stored.
         """
-        device, old = self._device, []
+        device, outdated = self._device, []
         for blob in blobs:
             pieces = [
                 row
@@ -205,19 +205,19 @@ class Generation:
             ]
             stamps.append(self.number if pieces else None)
             if any(row.stamp < self.number for row in pieces):
-                old.append(blob)
-        if not old:
+                outdated.append(blob)
+        if not outdated:
             done(None)
             return
-        self._touching.update(old)
+        self._touching.update(outdated)
 
         def written(error: OSError | None) -> None:
-            self._touching.subtract(old)
+            self._touching.subtract(outdated)
             self._touching += Counter()
             done(error)
 
         stamp = self.number.to_bytes(4, "big")
-        device.write(records.TOUCH, stamp, b"".join(old), (), written)
+        device.write(records.TOUCH, stamp, b"".join(outdated), (), written)
 
     def stamp_of(self, blob: bytes, row: rows.BlobRow) -> int:
         """Return the stamp for a copy of a piece, taking a pending touch into account."""

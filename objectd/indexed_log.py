@@ -166,10 +166,10 @@ class IndexedLog(ABC):
                     size = (size + sign * row.size) % rows.SIZES
         top = stats.top if new is None or new.ballot < stats.top else new.ballot
         stored_count = stats.stored_count + (old is None) - (new is None)
-        row_now = StatsRow(
+        new_stats = StatsRow(
             count, size, digest.to_bytes(16, "big"), top, stats.stage, stored_count, stats.floor
         )
-        self._ranges.put(range_id, row_now)
+        self._ranges.put(range_id, new_stats)
 
     def mark_bad(self, key: bytes, row: BlobRow) -> None:
         """Mark a piece as corrupt, so that it counts as missing until it is rewritten."""

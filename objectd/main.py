@@ -129,8 +129,8 @@ def create_device_directory(path: Path, identity: DeviceIdentity, usage_marker: 
 
 def check_device_path(installation: Installation, path: Path) -> None:
     """Raise Corrupt if `path` holds no device and is not suitable for a new one."""
-    begun = ("lock", f".{IDENTITY}.*")
-    if not (path / IDENTITY).exists() and not installation.takes_device(path, begun):
+    allowed_files = ("lock", f".{IDENTITY}.*")
+    if not (path / IDENTITY).exists() and not installation.takes_device(path, allowed_files):
         text = f"there is no empty directory for a device at {path}: create one, or mount a disk"
         raise Corrupt("NoDevice", text)
 
@@ -179,20 +179,20 @@ async def open_device(
         raise
     log.info("device %s recovered %d records", identity.name, device.recovered_records)
     try:
-        note = RollbackMarker(device, usage_marker)
-        note.check()
+        rollback_marker = RollbackMarker(device, usage_marker)
+        rollback_marker.check()
     except BaseException:
         device.close(clean=False)
         raise
-    device.background_task = note.run
-    device.release = partial(release_device, note, lock)
+    device.background_task = rollback_marker.run
+    device.release = partial(release_device, rollback_marker, lock)
     return device
 
 
-def release_device(note: RollbackMarker, lock: int) -> None:
+def release_device(rollback_marker: RollbackMarker, lock: int) -> None:
     """Save the rollback marker of a closed device and release its lock."""
     try:
-        note.store()
+        rollback_marker.store()
     except OSError as error:
         log.warning("failed to save a device's rollback marker: %s", error)
     os.close(lock)
@@ -223,8 +223,8 @@ class DeviceOpener:
         self, ring_devices: Sequence[RingDevice], settings: Settings
     ) -> list[RingDevice]:
         """Try to open each device once, and return the devices that failed."""
-        good = await asyncio.gather(*(self._open(device, settings) for device in ring_devices))
-        return [device for device, opened in zip(ring_devices, good, strict=True) if not opened]
+        results = await asyncio.gather(*(self._open(device, settings) for device in ring_devices))
+        return [device for device, opened in zip(ring_devices, results, strict=True) if not opened]
 
     async def follow(self, name: str) -> None:
         """Open devices assigned by newer rings, and periodically retry failed ones."""
@@ -236,8 +236,8 @@ class DeviceOpener:
             waited_s += FOLLOW_S
             try:
                 newest = max(store.numbers(), default=0)
-                again_s = OPEN_RETRY_S[min(attempt, len(OPEN_RETRY_S) - 1)]
-                if newest == number and waited_s < again_s:
+                retry_s = OPEN_RETRY_S[min(attempt, len(OPEN_RETRY_S) - 1)]
+                if newest == number and waited_s < retry_s:
                     continue
                 attempt = 0 if newest != number else attempt + 1
                 number, waited_s = newest, 0.0
@@ -255,9 +255,9 @@ class DeviceOpener:
         for device in list(self.opened):
             if device.identity.device not in ids and device.state.epoch <= epoch.number:
                 self._on_removed(device)
-        have = {device.identity.device for device in self.opened}
+        open_ids = {device.identity.device for device in self.opened}
         await self.first(
-            [ring_device for ring_device in assigned if ring_device.id not in have], epoch.settings
+            [ring_device for ring_device in assigned if ring_device.id not in open_ids], epoch.settings
         )
 
     async def _open(self, device: RingDevice, settings: Settings) -> bool:
@@ -365,15 +365,15 @@ async def serve(data: Path, name: str) -> None:
     server = ObjectServer(env, secrets.cluster_key, {}, placement, trust=trust)
 
     def begin(device: Device) -> None:
-        care.begin(device)
+        maintenance.begin(device)
 
     def leave(device: Device) -> None:
-        care.leave(device)
+        maintenance.leave(device)
 
-    opening = DeviceOpener(env, installation, begin, leave)
-    care = DeviceMaintenance(server, opening.opened, opening.usable)
+    opener = DeviceOpener(env, installation, begin, leave)
+    maintenance = DeviceMaintenance(server, opener.opened, opener.usable)
     assigned = served_by(epoch.devices, config.node, name)
-    await opening.first(assigned, epoch.settings)
+    await opener.first(assigned, epoch.settings)
     socket_address = installation.socket(name)
     await server.frames.listen(socket_address)
     for address in sorted({device.address for device in assigned} - {socket_address}):
@@ -381,18 +381,18 @@ async def serve(data: Path, name: str) -> None:
             await server.frames.listen(address)
     port = await daemon.serve_metrics(Metrics(lambda: gauges(server)))
     tasks = [
-        asyncio.create_task(opening.follow(name)),
-        asyncio.create_task(commit_periodically(opening.opened)),
-        asyncio.create_task(compact.run_forever(opening.opened)),
+        asyncio.create_task(opener.follow(name)),
+        asyncio.create_task(commit_periodically(opener.opened)),
+        asyncio.create_task(compact.run_forever(opener.opened)),
     ]
     if trust is not None:
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
-    served = len(opening.opened)
+    served = len(opener.opened)
     daemon.report_ready({"metrics": port, "served": served, "refused": len(assigned) - served})
     await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:
         task.cancel()
-    await care.stop()
+    await maintenance.stop()
     await server.close(clean=True)
 
 

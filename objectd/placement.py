@@ -24,9 +24,9 @@ class Placement:
     lowest epoch number that may be used.
     """
 
-    def __init__(self, epoch: Epoch, keep: PersistEpoch, *, least: int = 0) -> None:
+    def __init__(self, epoch: Epoch, persist: PersistEpoch, *, least: int = 0) -> None:
         self.epoch = epoch
-        self._persist = keep
+        self._persist = persist
         self._least = least
         self._since: dict[bytes, int] = {}
 

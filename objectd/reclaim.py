@@ -89,8 +89,8 @@ class Reclaim:
     def floor(self, range_id: bytes) -> bytes:
         """Return the floor that applies to calls, including one still being written."""
         stored = self._device.stats(range_id).floor
-        coming = self._pending_floors.get(range_id)
-        return stored if coming is None else max(stored, coming)
+        pending = self._pending_floors.get(range_id)
+        return stored if pending is None else max(stored, pending)
 
     def write_floor(self, range_id: bytes, floor: bytes, done: Done) -> None:
         """Write a floor durably. It takes effect immediately."""
@@ -147,8 +147,8 @@ class Reclaim:
         tombstone_flags = []
         for name, ballot in names:
             row = self._device.register(range_id, name)
-            gone = row is not None and row.ballot == ballot and row.flags & wire.TOMBSTONE
-            tombstone_flags.append(bool(gone))
+            is_tombstone = row is not None and row.ballot == ballot and row.flags & wire.TOMBSTONE
+            tombstone_flags.append(bool(is_tombstone))
         return tombstone_flags
 
     def tombstones(self, message: maintenance_wire.TombstonesCall) -> maintenance_wire.Tombstones:
@@ -161,8 +161,8 @@ class Reclaim:
         page: list[Name] = []
         last = b""
         scan = self._device.index.scan(start, base + b"\xff" * 24)
-        for looked, (key, value) in enumerate(scan):
-            if looked == SCANNED_MAX:
+        for scanned_count, (key, value) in enumerate(scan):
+            if scanned_count == SCANNED_MAX:
                 return maintenance_wire.Tombstones(page, last)
             last = key[len(base) :]
             if rows.peek_flags(value) & wire.TOMBSTONE and rows.peek_ballot(value) <= message.upto:

@@ -49,7 +49,7 @@ def marker_values(device: Device) -> MarkerValues:
     return MarkerValues(*device.log.synced, device.acceptor.ceiling_us, disk)
 
 
-def doubt_older_copy(device: Device, opened: int, noted: MarkerValues) -> None:
+def doubt_older_copy(device: Device, opened: int, recorded: MarkerValues) -> None:
     """Make a newly opened device resynchronise if it is behind its markers.
 
     `opened` is the recorded number of times that the device was opened. An opening that the device
@@ -58,21 +58,21 @@ def doubt_older_copy(device: Device, opened: int, noted: MarkerValues) -> None:
     Raises:
         OSError: The device's state cannot be written.
     """
-    now = marker_values(device)
-    if noted.disk and now.disk and noted.disk != now.disk:
+    current = marker_values(device)
+    if recorded.disk and current.disk and recorded.disk != current.disk:
         log.error("the disk of device %s has changed", device.identity.name)
-        device.begin_doubt(noted.ceiling_us)
+        device.begin_doubt(recorded.ceiling_us)
         return
     opened_since = device.state_persisted and opened >= device.state.opened
-    if opened_since or (noted.segment, noted.offset) > device.log.synced:
+    if opened_since or (recorded.segment, recorded.offset) > device.log.synced:
         log.error("device %s has been rolled back to an older copy", device.identity.name)
-        device.begin_doubt(noted.ceiling_us)
+        device.begin_doubt(recorded.ceiling_us)
     # Damage has destroyed the ceiling, and the clock is behind it.
-    elif noted.ceiling_us > now.ceiling_us:
+    elif recorded.ceiling_us > current.ceiling_us:
         log.error(
             "the promise ceiling of device %s is behind its rollback marker", device.identity.name
         )
-        device.begin_doubt(noted.ceiling_us)
+        device.begin_doubt(recorded.ceiling_us)
 
 
 class RollbackMarker:
@@ -100,20 +100,20 @@ class RollbackMarker:
         """Record how far the log is synced. Raise OSError if the write fails."""
         self._persist(marker_values(self._device))
 
-    def _persist(self, noted: MarkerValues) -> None:
+    def _persist(self, recorded: MarkerValues) -> None:
         if self._device.state_persisted:
             self._write(self._opened, b"%d" % self._device.state.opened)
-        self._write(self._synced, with_sum(msgspec.json.encode(noted)))
+        self._write(self._synced, with_sum(msgspec.json.encode(recorded)))
 
     async def run(self) -> None:
         """Update the markers periodically while the device is open."""
-        for turn in itertools.count():
+        for iteration in itertools.count():
             await asyncio.sleep(UPDATE_INTERVAL_S)
-            now = marker_values(self._device)
+            current = marker_values(self._device)
             try:
-                if turn == STABLE_AFTER_UPDATES:
+                if iteration == STABLE_AFTER_UPDATES:
                     self._device.index.mark_stable()
-                await self._device.env.offload(partial(self._persist, now))
+                await self._device.env.offload(partial(self._persist, current))
             except OSError as error:
                 log.warning(
                     "%s: failed to update the rollback marker: %s",

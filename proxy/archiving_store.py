@@ -286,13 +286,13 @@ class ArchivingStore:
         replacement.expect(before)
         if before is None:
             return await self._store.delete_object(where, check=replacement)
-        end = archived(where, archive, max(self._env.wall_us(), before.modified_us + 1))
-        await self._store.put_bytes(end, b"", Draft(DELETED_TYPE, {}, etag=EMPTY_MD5))
+        marker_name = archived(where, archive, max(self._env.wall_us(), before.modified_us + 1))
+        await self._store.put_bytes(marker_name, b"", Draft(DELETED_TYPE, {}, etag=EMPTY_MD5))
         try:
             return await self._store.delete_object(where, check=replacement)
         except Refused:  # The deletion failed, so remove its marker.
             with contextlib.suppress(NotFound):
-                await self._store.delete_object(end)
+                await self._store.delete_object(marker_name)
             raise
 
     async def _restore_previous(
@@ -306,27 +306,27 @@ class ArchivingStore:
         replacement = _Replacement(check)
         replacement.expect(current)
         rows = await self._newest(where, archive)
-        gone: list[ObjectName] = []
+        to_delete: list[ObjectName] = []
         if current is not None and rows:
             copy = archived(where, archive, current.modified_us)
             # Remove leftovers: the copy made for a rejected write, or a restored copy that was not
             # deleted yet.
             for leftover_name in (copy.name, current.attributes.get(RESTORED)):
                 if rows and rows[0].name == leftover_name:
-                    gone.append(copy._replace(name=leftover_name))
+                    to_delete.append(copy._replace(name=leftover_name))
                     del rows[0]
-        is_ended = bool(rows) and is_end(rows[0])
-        if is_ended and current is None:
-            gone.append(where._replace(container=archive.container, name=rows[0].name))
+        newest_is_marker = bool(rows) and is_end(rows[0])
+        if newest_is_marker and current is None:
+            to_delete.append(where._replace(container=archive.container, name=rows[0].name))
             del rows[0]
-            is_ended = bool(rows) and is_end(rows[0])
-        if rows and not is_ended:
+            newest_is_marker = bool(rows) and is_end(rows[0])
+        if rows and not newest_is_marker:
             older = where._replace(container=archive.container, name=rows[0].name)
             await self._restore(older, where, replacement)
-            gone.insert(0, older)
-        elif current is not None or not gone:
+            to_delete.insert(0, older)
+        elif current is not None or not to_delete:
             await self._store.delete_object(where, check=replacement)
-        for name in gone:
+        for name in to_delete:
             with contextlib.suppress(NotFound):
                 await self._store.delete_object(name)
         return None

@@ -93,11 +93,11 @@ class RpcAuthenticator:
         key_record = await self._link.access_key(access, token)
         if key_record is None or key_record.identity.access_limited:
             return None
-        holder = USER_HOLDER
+        iam = USER_HOLDER
         if key_record.policies is not None or key_record.account_number:
-            holder = Holder(key_record.policies, key_record.role, key_record.account_number)
+            iam = Holder(key_record.policies, key_record.role, key_record.account_number)
         return AccessKey(
-            key_record.secret, caller_of(key_record.identity, holder), key_record.ends_us
+            key_record.secret, caller_of(key_record.identity, iam), key_record.ends_us
         )
 
     async def login(self, user: str, key: str, source: str) -> Login | None:

@@ -75,28 +75,28 @@ class AuthorizationResult(NamedTuple):
     def allows(self, record: ObjectRecord | None) -> bool:
         """Return True if the request is allowed on `record` (None for a missing object)."""
         object_ = None if record is None else record.attributes
-        verdict = decide(self.request, self.attributes, object_)
-        return verdict.allowed or (self.by_fallback and not verdict.final)
+        decision = decide(self.request, self.attributes, object_)
+        return decision.allowed or (self.by_fallback and not decision.final)
 
 
 def with_reauthorization(
-    answers: Iterable[AuthorizationResult | None],
+    results: Iterable[AuthorizationResult | None],
     check: Check | None,
-    refuse: Callable[[], Refused],
+    denial_error: Callable[[], Refused],
 ) -> Check | None:
     """Return a commit condition that repeats authorization, then runs `check`.
 
-    The object can change between authorization and commit, so the object-dependent `answers` are
+    The object can change between authorization and commit, so the object-dependent `results` are
     evaluated again. The condition raises `refuse()` if the request is not allowed on the record
     that the commit replaces.
     """
-    pending = [result for result in answers if result is not None and result.depends_on_object]
+    pending = [result for result in results if result is not None and result.depends_on_object]
     if not pending:
         return check
 
     def reauthorize(record: ObjectRecord | None) -> None:
         if not all(result.allows(record) for result in pending):
-            raise refuse()
+            raise denial_error()
         if check is not None:
             check(record)
 
@@ -136,22 +136,22 @@ async def authorize(
         Unavailable: The store or the identity service cannot be reached.
     """
     attributes, container, key = location.attributes, target.where.container, _key_of(target.where)
-    question = AccessRequest(requester.identity.principal, action, location.account, container, key)
+    request = AccessRequest(requester.identity.principal, action, location.account, container, key)
     if has_policy(requester.identity, attributes):
-        question = await _with_policy_context(question, requester)
-    depends_on_object = bool(key) and needs_object(question, attributes)
-    verdict = decide(question, attributes, await target.attributes() if depends_on_object else None)
-    allowed = verdict.allowed or (
-        not verdict.final and await _by_container_acl(requester, action, location)
+        request = await _with_policy_context(request, requester)
+    depends_on_object = bool(key) and needs_object(request, attributes)
+    decision = decide(request, attributes, await target.attributes() if depends_on_object else None)
+    allowed = decision.allowed or (
+        not decision.final and await _by_container_acl(requester, action, location)
     )
     if allowed and action == "s3:DeleteObject" and ARCHIVE in attributes:
-        denial = await _archive_denial(store, requester, question, attributes)
+        denial = await _archive_denial(store, requester, request, attributes)
         if denial is not None:
-            allowed, verdict = False, denial
-    by_list = allowed and not verdict.allowed
-    reason = "the container ACL grants the caller access" if by_list else verdict.reason
+            allowed, decision = False, denial
+    by_container_acl = allowed and not decision.allowed
+    reason = "the container ACL grants the caller access" if by_container_acl else decision.reason
     note(f"{action} on {container}/{key} is {'allowed' if allowed else 'denied'}: {reason}")
-    return AuthorizationResult(allowed, question, verdict, attributes, by_list, depends_on_object)
+    return AuthorizationResult(allowed, request, decision, attributes, by_container_acl, depends_on_object)
 
 
 def _key_of(where: ObjectName) -> str:
@@ -160,7 +160,7 @@ def _key_of(where: ObjectName) -> str:
 
 
 async def _archive_denial(
-    store: Store, requester: AccessRequester, question: AccessRequest, attributes: Mapping[str, str]
+    store: Store, requester: AccessRequester, request: AccessRequest, attributes: Mapping[str, str]
 ) -> AccessDecision | None:
     """Return the decision of an archive whose policy denies this deletion, if any.
 
@@ -171,47 +171,47 @@ async def _archive_denial(
     if archive is None or archive.mode != STACK:
         return None
     try:
-        settings = await store.container_attributes(question.owner, archive.container)
+        settings = await store.container_attributes(request.owner, archive.container)
     except NotFound:
         return None
     if policy.ATTRIBUTE not in settings:
         return None
-    on_archive = await _with_policy_context(question._replace(bucket=archive.container), requester)
+    on_archive = await _with_policy_context(request._replace(bucket=archive.container), requester)
     # The deletion removes the newest copy, and at most a few leftovers of failed writes above it.
-    query = ListQuery(prefix=prefix_of(question.key), limit=ARCHIVE_ROWS_MAX, reverse=True)
-    page = await store.list_objects(question.owner, archive.container, query)
+    query = ListQuery(prefix=prefix_of(request.key), limit=ARCHIVE_ROWS_MAX, reverse=True)
+    page = await store.list_objects(request.owner, archive.container, query)
     for name in (query.prefix, *(row.name for row in page.rows)):
-        copy = Snapshot(store, ObjectName(question.owner, archive.container, name))
+        copy = Snapshot(store, ObjectName(request.owner, archive.container, name))
         on_copy = on_archive._replace(key=name)
         copy_attributes = await copy.attributes() if needs_object(on_copy, settings) else None
-        verdict = decide(on_copy, settings, copy_attributes)
-        if verdict.final:
-            return verdict._replace(reason=f"in the archive {archive.container}, {verdict.reason}")
+        decision = decide(on_copy, settings, copy_attributes)
+        if decision.final:
+            return decision._replace(reason=f"in the archive {archive.container}, {decision.reason}")
     return None
 
 
 async def _with_policy_context(
-    question: AccessRequest, requester: AccessRequester
+    request: AccessRequest, requester: AccessRequester
 ) -> AccessRequest:
     """Add the request context and account numbers that policies may refer to.
 
     Raise Unavailable if a lookup fails.
     """
-    principal, number_of = question.principal, requester.accounts.number_of
+    principal, number_of = request.principal, requester.accounts.number_of
     if principal.account and not principal.number:
         principal = principal._replace(number=await number_of(principal.account))
-    owner_number = await number_of(question.owner)
-    return question._replace(
+    owner_number = await number_of(request.owner)
+    return request._replace(
         principal=principal, owner_number=owner_number, context=requester.context()
     )
 
 
 async def groups_in(
-    identity: Identity, accounts: Accounts, account: str, listed: Collection[str]
+    identity: Identity, accounts: Accounts, account: str, acl_items: Collection[str]
 ) -> frozenset[str]:
     """Return the names by which an ACL of `account` can grant to a caller.
 
-    `listed` holds the ACL's items. The identity service is queried for the account's domain only if
+    `acl_items` holds the ACL's items. The identity service is queried for the account's domain only if
     that affects the result.
     """
     if identity.holder.policies is not None or identity.principal.anonymous:
@@ -222,7 +222,7 @@ async def groups_in(
     if not container_acl.has_names(identity):
         return by_id
     with_names = container_acl.groups_of(identity, named=True, own=is_own_account)
-    if (with_names - by_id).isdisjoint(listed):
+    if (with_names - by_id).isdisjoint(acl_items):
         return by_id
     return (
         with_names if await accounts.domain_of(account) == container_acl.DEFAULT_DOMAIN else by_id
@@ -264,18 +264,18 @@ async def _by_container_acl(
         kind = container_acl.READ
     elif action in LIST_WRITES:
         kind = container_acl.WRITE
-    granted = location.attributes.get(kind)
-    if not granted:
+    acl = location.attributes.get(kind)
+    if not acl:
         return False
     groups: frozenset[str] = frozenset()
     if (
         requester.identity.holder.policies is None
     ):  # A caller with identity policies counts as anonymous for Swift ACLs.
         groups = await groups_in(
-            requester.identity, requester.accounts, location.account, granted.split(",")
+            requester.identity, requester.accounts, location.account, acl.split(",")
         )
     return container_acl.permits(
-        granted,
+        acl,
         groups,
         referer=requester.referer,
         listing=action == "s3:ListBucket",

@@ -94,7 +94,7 @@ KeyOf = Callable[
 ]  # Lookup by access key and session token ("" for none).
 
 
-def caller_of(verified: Verified, holder: Holder = USER_HOLDER) -> Identity:
+def caller_of(verified: Verified, iam: Holder = USER_HOLDER) -> Identity:
     """Convert a verified identity into an object store caller."""
     roles = verified.roles
     account = ACCOUNT_PREFIX + verified.project_id if verified.project_id else ""
@@ -106,5 +106,5 @@ def caller_of(verified: Verified, holder: Holder = USER_HOLDER) -> Identity:
         bool(account) and not READER_ROLES.isdisjoint(roles),
         verified.system and not SYSTEM_READER_ROLES.isdisjoint(roles),
         verified,
-        holder=holder,
+        holder=iam,
     )

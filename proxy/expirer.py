@@ -65,10 +65,10 @@ async def expire_device(
         return 0
     deleted = 0
     # Failing partitions, which are skipped so that they do not delay the others.
-    stuck: set[int] = set()
+    failing_partitions: set[int] = set()
     for row in wire.decode_expired(frame.body):
         partition = cluster.epoch.partition(row.range_id)
-        if partition in stuck or (early and row.range_id != RETIRED_RANGE):
+        if partition in failing_partitions or (early and row.range_id != RETIRED_RANGE):
             continue
         try:
             deleted += await _expire_fenced(store, row, now_s * SECOND_US)
@@ -78,7 +78,7 @@ async def expire_device(
                 partition,
                 error.message,
             )
-            stuck.add(partition)
+            failing_partitions.add(partition)
     return deleted
 
 

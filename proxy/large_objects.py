@@ -190,34 +190,34 @@ class LargeObject:
         await self._load()
         pieces = self._cut(start, self.size - start if length is None else length)
         loop = asyncio.get_running_loop()
-        ahead: asyncio.Task[AsyncIterator[bytes]] | None = None
+        prefetch: asyncio.Task[AsyncIterator[bytes]] | None = None
         try:
             for index, piece in enumerate(pieces):
-                stream = await (ahead or self._open(piece))
-                ahead = None
+                stream = await (prefetch or self._open(piece))
+                prefetch = None
                 if index + 1 < len(pieces):
-                    ahead = loop.create_task(self._open(pieces[index + 1]))
+                    prefetch = loop.create_task(self._open(pieces[index + 1]))
                 async for chunk in stream:
                     yield chunk
         finally:
-            if ahead is not None:
-                ahead.cancel()
-                await asyncio.gather(ahead, return_exceptions=True)
+            if prefetch is not None:
+                prefetch.cancel()
+                await asyncio.gather(prefetch, return_exceptions=True)
 
     def _cut(self, start: int, length: int) -> list[Piece]:
         """Return the pieces that make up [start, start+length)."""
         end = min(start + length, self.size)
-        cut: list[Piece] = []
+        selected: list[Piece] = []
         index = bisect.bisect_right(self._ends, start)
         while index < len(self._pieces) and start < end:
             piece = self._pieces[index]
             piece_start = self._ends[index] - piece.length
             skip = start - piece_start
             take = min(piece.length - skip, end - start)
-            cut.append(piece._replace(start=piece.start + skip, length=take))
+            selected.append(piece._replace(start=piece.start + skip, length=take))
             start += take
             index += 1
-        return cut
+        return selected
 
     async def segments(self) -> list[Segment]:
         """Read and decode the stored manifest."""
@@ -293,8 +293,8 @@ class DynamicObject(LargeObject):
         self, store: Store, manifest_object: StoredObject, *, permit: Permit | None, depth: int
     ) -> None:
         super().__init__(store, manifest_object, permit=permit, depth=depth)
-        mark = unquote(manifest_object.record.attributes[DLO]).removeprefix("/")
-        container, _, self._prefix = mark.partition("/")
+        manifest_path = unquote(manifest_object.record.attributes[DLO]).removeprefix("/")
+        container, _, self._prefix = manifest_path.partition("/")
         self._segments = ObjectName(manifest_object.where.account, container, "")
 
     async def list_segments(self) -> None:

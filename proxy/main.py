@@ -72,7 +72,7 @@ async def serve(data: Path, number: int) -> None:
     )
     archiving.copies_by = encrypted
     api = ServiceLink.to_api(env, installation)
-    front = create_router(
+    router = create_router(
         env,
         encrypted,
         config,
@@ -81,9 +81,9 @@ async def serve(data: Path, number: int) -> None:
         access,
         is_useful=cluster.reaches_most,
     )
-    front.relay = Relay(api)
+    router.relay = Relay(api)
     server = HttpServer(
-        front.handle, tls=tls_context(config), proxies=TrustedProxies(config.trusted_proxies)
+        router.handle, tls=tls_context(config), proxies=TrustedProxies(config.trusted_proxies)
     )
     await asyncio.gather(cluster.wait_up(CONNECT_S), identity.wait_synced(IDENTITY_S))
     port = await server.listen(
@@ -91,7 +91,7 @@ async def serve(data: Path, number: int) -> None:
     )
     metrics_port = await daemon.serve_metrics(metrics)
     path = f"/metric/host/{quote(config.node, safe='')}/traffic"
-    tasks = [asyncio.create_task(front.traffic.report_forever(partial(api.call, "POST", path)))]
+    tasks = [asyncio.create_task(router.traffic.report_forever(partial(api.call, "POST", path)))]
     if number == 0:
         tasks.append(asyncio.create_task(expirer.run_forever(cluster, store)))
     daemon.report_ready({"http": port, "metrics": metrics_port})
@@ -99,8 +99,8 @@ async def serve(data: Path, number: int) -> None:
     for task in tasks:
         task.cancel()
     await server.stop()
-    last = front.traffic.report(partial(api.call, "POST", path, timeout_s=FINAL_REPORT_TIMEOUT_S))
-    await asyncio.gather(store.reaper.flush(FLUSH_S), last)
+    final_report = router.traffic.report(partial(api.call, "POST", path, timeout_s=FINAL_REPORT_TIMEOUT_S))
+    await asyncio.gather(store.reaper.flush(FLUSH_S), final_report)
     access.flush()
     identity.close()
     api.close()
@@ -118,7 +118,7 @@ def create_router(
     env: RealEnv,
     store: Store,
     config: Config,
-    gate: RpcAuthenticator,
+    authenticator: RpcAuthenticator,
     metrics: Metrics,
     access: AccessLog,
     *,
@@ -132,12 +132,12 @@ def create_router(
         S3Api(
             store,
             env,
-            gate,
+            authenticator,
             region=config.region,
             domains=domains,
             classes=storage_class.checked(config.storage_classes, store.policies),
         ),
-        SwiftApi(store, env, gate, is_useful=is_useful),
+        SwiftApi(store, env, authenticator, is_useful=is_useful),
         metrics=metrics,
         access=access,
         public_url=config.public_object_url,

@@ -80,51 +80,51 @@ class Quotas:
         if self._free.get(key, 0) > now_us:
             return None
         attributes = (await self._store.get_container(account, container)).attributes
-        is_whole_limited = _has_quota(await self._store.account_attributes(account))
-        if not is_whole_limited and not _has_quota(attributes):
+        has_account_quota = _has_quota(await self._store.account_attributes(account))
+        if not has_account_quota and not _has_quota(attributes):
             if len(self._free) >= CACHED_MAX:
                 self._free.clear()
             self._free[key] = now_us + FREE_US
             return None
-        waiting: Mapping[str, int] = {}
+        pending_bytes: Mapping[str, int] = {}
         if part:  # Scan all containers only if the account has a quota.
-            waiting = await self._store.part_bytes(account, "" if is_whole_limited else container)
-        room = _Allowance(size)
-        inside = await self._store.count_container(account, container)
-        used = inside.bytes_used + waiting.get(container, 0)
-        room.count(_limit_of(attributes, "meta:quota-count"), inside.object_count, EXCEEDED)
-        room.bytes(_limit_of(attributes, "meta:quota-bytes"), used, EXCEEDED)
-        if is_whole_limited:
+            pending_bytes = await self._store.part_bytes(account, "" if has_account_quota else container)
+        allowance = _Allowance(size)
+        container_info = await self._store.count_container(account, container)
+        used = container_info.bytes_used + pending_bytes.get(container, 0)
+        allowance.count(_limit_of(attributes, "meta:quota-count"), container_info.object_count, EXCEEDED)
+        allowance.bytes(_limit_of(attributes, "meta:quota-bytes"), used, EXCEEDED)
+        if has_account_quota:
             account_info = await self._store.get_account(account)
-            await self._check_account(account_info, inside.record.policy, waiting, room)
-        return room.remaining
+            await self._check_account(account_info, container_info.record.policy, pending_bytes, allowance)
+        return allowance.remaining
 
     async def _check_account(
-        self, account_info: AccountInfo, policy: int, waiting: Mapping[str, int], room: _Allowance
+        self, account_info: AccountInfo, policy: int, pending_bytes: Mapping[str, int], allowance: _Allowance
     ) -> None:
         attributes = account_info.record.attributes
-        used = account_info.bytes_used + sum(waiting.values())
-        room.bytes(_limit_of(attributes, "meta:quota-bytes"), used, EXCEEDED)
-        room.bytes(_limit_of(attributes, BYTES), used, EXCEEDED)
-        room.count(_limit_of(attributes, COUNT), account_info.object_count, EXCEEDED)
+        used = account_info.bytes_used + sum(pending_bytes.values())
+        allowance.bytes(_limit_of(attributes, "meta:quota-bytes"), used, EXCEEDED)
+        allowance.bytes(_limit_of(attributes, BYTES), used, EXCEEDED)
+        allowance.count(_limit_of(attributes, COUNT), account_info.object_count, EXCEEDED)
         if not any(POLICY in key for key in attributes if key.startswith("swift:quota-")):
             return
         names = [candidate.name for candidate in self._store.policies if candidate.id == policy]
         suffix = POLICY + (names[0] if names else str(policy)).lower()
-        totals = (await self.policy_totals(account_info, waiting)).get(policy, (0, 0, 0))
-        room.bytes(_limit_of(attributes, BYTES + suffix), totals[2], EXCEEDED_POLICY)
-        room.count(_limit_of(attributes, COUNT + suffix), totals[1], EXCEEDED_POLICY)
+        totals = (await self.policy_totals(account_info, pending_bytes)).get(policy, (0, 0, 0))
+        allowance.bytes(_limit_of(attributes, BYTES + suffix), totals[2], EXCEEDED_POLICY)
+        allowance.count(_limit_of(attributes, COUNT + suffix), totals[1], EXCEEDED_POLICY)
 
     async def policy_totals(
-        self, account_info: AccountInfo, waiting: Mapping[str, int] = NONE_WAITING
+        self, account_info: AccountInfo, pending_bytes: Mapping[str, int] = NONE_WAITING
     ) -> dict[int, tuple[int, int, int]]:
         """Return an account's (containers, objects, bytes) per storage policy ID.
 
-        The bytes include `waiting`, the pending part bytes per container.
+        The bytes include `pending_bytes`, the pending part bytes per container.
         """
         policies = self._store.policies
         if len(policies) == 1:
-            used = account_info.bytes_used + sum(waiting.values())
+            used = account_info.bytes_used + sum(pending_bytes.values())
             return {policies[0].id: (account_info.container_count, account_info.object_count, used)}
         page = await self._store.list_containers(
             account_info.name, ListQuery(limit=POLICY_SCAN_MAX)
@@ -136,7 +136,7 @@ class Quotas:
                 totals[info.record.policy] = (
                     containers + 1,
                     objects + info.object_count,
-                    size + info.bytes_used + waiting.get(name, 0),
+                    size + info.bytes_used + pending_bytes.get(name, 0),
                 )
         return totals
 

@@ -66,10 +66,10 @@ class Router:
         request.context["id"] = f"tx{self._env.random_bytes(10).hex()}0-{second:010x}"
         if self._public_host and request.headers.get(b"host") == self._public_host:
             request.scheme = self._public_scheme
-        name, dialect = ("swift", self._swift) if is_swift(request) else ("s3", self._s3)
+        name, handler = ("swift", self._swift) if is_swift(request) else ("s3", self._s3)
         if self.relay is not None and (service := service_of(request)):
-            name, dialect = service, self.relay
-        response = await self._recorder.answer(name, dialect.handle, request)
+            name, handler = service, self.relay
+        response = await self._recorder.answer(name, handler.handle, request)
         self.traffic.count(request, response)
         return response
 

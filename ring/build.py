@@ -80,8 +80,8 @@ def build(draft: Draft, previous: Epoch | None) -> Change:
     for width in draft.widths:
         before = None if previous is None else _table_before(draft, previous, width, devices)
         rng = SeededRandom(draft.settings.seed, number, width)
-        tables[width], waiting = _next_table(draft, devices, width, before=before, rng=rng)
-        pending += waiting
+        tables[width], table_pending = _next_table(draft, devices, width, before=before, rng=rng)
+        pending += table_pending
     if previous is None:
         return Change(_seal(draft, number, devices, tables), Moves(), pending)
     previous_tables = {
@@ -171,15 +171,15 @@ def _add_replica(
     The new replicas start on a zero-weight placeholder device, which the rebalance empties.
     """
     width, part_count = len(before) + 1, before.shape[1]
-    nowhere = dataclasses.replace(
+    placeholder = dataclasses.replace(
         devices[-1], id=devices[-1].id + 1, name="nowhere", node="nowhere", weight=0.0
     )
-    with_nowhere = (*devices, nowhere)
-    tree = grow(with_nowhere)
-    weights = [device.weight for device in with_nowhere]
+    with_placeholder = (*devices, placeholder)
+    tree = grow(with_placeholder)
+    weights = [device.weight for device in with_placeholder]
     shares = device_shares(tree, weights, width, overload=draft.settings.overload)
     table: Table = np.vstack([before, np.full((1, part_count), len(devices), dtype=np.int32)])
-    counts = np.bincount(table.ravel(), minlength=len(with_nowhere)).tolist()
+    counts = np.bincount(table.ravel(), minlength=len(with_placeholder)).tolist()
     grid = lay_out(tree, partition_goal(tree, shares, part_count, counts))
     return add_replica(grid, table, _goal(grid, table, rng))
 
@@ -211,13 +211,13 @@ def _still_lost(previous: Epoch) -> set[int]:
 
 def _limit_replica_growth(draft: Draft, previous: Epoch) -> Draft:
     """Return the draft with each replica count limited to the current count plus one."""
-    was = {policy.id: policy.replicas for policy in previous.policies}
+    old_replicas = {policy.id: policy.replicas for policy in previous.policies}
 
     def step(policy: Policy) -> Policy:
-        most = was.get(policy.id, 0) + 1
-        if most == 1 or policy.replicas <= most or policy.width in previous.tables:
+        limit = old_replicas.get(policy.id, 0) + 1
+        if limit == 1 or policy.replicas <= limit or policy.width in previous.tables:
             return policy
-        return dataclasses.replace(policy, replicas=most)
+        return dataclasses.replace(policy, replicas=limit)
 
     index_replicas = min(draft.settings.index_replicas, previous.index_replicas + 1)
     policies = tuple(step(policy) for policy in draft.policies)
@@ -236,11 +236,11 @@ def _table_before(
     """
     if width in previous.tables:
         return _read_table(previous, width, devices)
-    was = {policy.id: policy.replicas for policy in previous.policies}
+    old_replicas = {policy.id: policy.replicas for policy in previous.policies}
     growing = {
         policy.width
         for policy in draft.policies
-        if 0 < was.get(policy.id, 0) == policy.replicas - 1
+        if 0 < old_replicas.get(policy.id, 0) == policy.replicas - 1
     }
     if draft.settings.index_replicas != previous.index_replicas:
         growing.add(draft.settings.index_replicas)
@@ -348,7 +348,7 @@ def _check(draft: Draft, previous: Epoch | None) -> None:
     returned = sorted(device.id for device in draft.devices if device.id in lost)
     for width in draft.widths:
         if width > usable:
-            rest = (
+            hint = (
                 f" Lost devices that have returned ({', '.join(map(str, returned))}) do not "
                 "count until their partitions have moved to other devices: replace them "
                 "(`ringstack ring replace`)."
@@ -360,15 +360,15 @@ def _check(draft: Draft, previous: Epoch | None) -> None:
                     f"{usable}. Add devices, or choose a narrower policy or fewer index "
                     "replicas."
                 )
-                + (rest if returned else ""),
+                + (hint if returned else ""),
             )
     if previous is None:
         return
     for field in ("part_power", "seed", "index_replicas"):
-        was, requested = getattr(previous.settings, field), getattr(draft.settings, field)
-        grows = field == "index_replicas" and was < requested and was + 1 not in previous.tables
-        if was != requested and not grows:
+        current, requested = getattr(previous.settings, field), getattr(draft.settings, field)
+        grows = field == "index_replicas" and current < requested and current + 1 not in previous.tables
+        if current != requested and not grows:
             raise Refused(
                 "FixedSetting",
-                f"{field} of this ring is {was} and cannot be changed to {requested}",
+                f"{field} of this ring is {current} and cannot be changed to {requested}",
             )

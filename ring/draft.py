@@ -61,17 +61,17 @@ class Draft:
         This applies to records and to blobs of the policy that `ringstack up` named after its
         replica count. That policy is renamed and keeps its old name as an alias.
         """
-        was = self.settings.index_replicas
+        current = self.settings.index_replicas
         copies = min(COPIES, sum(device.weight > 0 for device in self.devices))
-        old_name, new_name = f"replicated-{was}", f"replicated-{copies}"
+        old_name, new_name = f"replicated-{current}", f"replicated-{copies}"
         names = {name for policy in self.policies for name in (policy.name, *policy.aliases)}
         others = [
-            policy for policy in self.policies if (policy.name, policy.replicas) != (old_name, was)
+            policy for policy in self.policies if (policy.name, policy.replicas) != (old_name, current)
         ]
         if (
-            copies <= was
+            copies <= current
             or new_name in names
-            or any(was < other.width <= copies for other in others)
+            or any(current < other.width <= copies for other in others)
         ):
             return self
         policies = tuple(
@@ -121,9 +121,9 @@ class Draft:
 
         The following epochs empty it before removal. Raises NotFound for an unknown device.
         """
-        gone = self._device(device_id)
+        removed = self._device(device_id)
         return dataclasses.replace(
-            self, devices=tuple(device for device in self.devices if device is not gone)
+            self, devices=tuple(device for device in self.devices if device is not removed)
         )
 
     def without_node(self, node: str, *, lost: bool) -> Draft:
@@ -131,12 +131,12 @@ class Draft:
 
         With `lost`, the devices are remembered in case the node returns.
         """
-        gone = tuple(device for device in self.devices if device.node == node)
+        removed = tuple(device for device in self.devices if device.node == node)
         return dataclasses.replace(
             self,
             devices=tuple(device for device in self.devices if device.node != node),
             lost=tuple(device for device in self.lost if device.node != node)
-            + (gone if lost else ()),
+            + (removed if lost else ()),
         )
 
     def readdressed(self, addresses: Mapping[int, str]) -> Draft:
@@ -153,11 +153,11 @@ class Draft:
         Devices that are already in the draft are skipped.
         """
         device_ids = {device.id for device in self.devices}
-        back = tuple(
+        returned = tuple(
             device for device in self.lost if device.node in nodes and device.id not in device_ids
         )
-        left = tuple(device for device in self.lost if device.node not in nodes)
-        return dataclasses.replace(self, devices=(*self.devices, *back), lost=left)
+        still_lost = tuple(device for device in self.lost if device.node not in nodes)
+        return dataclasses.replace(self, devices=(*self.devices, *returned), lost=still_lost)
 
     def _device(self, device_id: int) -> Device:
         for device in self.devices:

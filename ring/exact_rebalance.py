@@ -36,15 +36,15 @@ def rebalance_exactly(grid: Grid, table: Table, moved: Flags, rng: SeededRandom)
     `table` is not modified. `moved` marks replicas that are already moving, which can be redirected
     at no cost.
     """
-    home = table.copy()
-    above: Table = np.zeros_like(table)
+    devices = table.copy()
+    parent_domains: Table = np.zeros_like(table)
     for level in range(len(LEVELS)):
-        floor = _Floor(grid, level, above, home, moved=moved, rng=rng)
-        floor.enforce_bounds()
-        floor.even_out()
-        above = floor.here
-    device_of_place = np.argsort(grid.member[-1]).astype(np.int32)
-    return device_of_place[above]
+        rebalance = _Floor(grid, level, parent_domains, devices, moved=moved, rng=rng)
+        rebalance.enforce_bounds()
+        rebalance.even_out()
+        parent_domains = rebalance.here
+    device_of_leaf = np.argsort(grid.member[-1]).astype(np.int32)
+    return device_of_leaf[parent_domains]
 
 
 class _Floor:
@@ -55,11 +55,11 @@ class _Floor:
     """
 
     def __init__(
-        self, grid: Grid, level: int, above: Table, home: Table, *, moved: Flags, rng: SeededRandom
+        self, grid: Grid, level: int, parent_domains: Table, devices: Table, *, moved: Flags, rng: SeededRandom
     ) -> None:
-        self.home = home
-        self.above = above
-        self.here: Table = np.where(home == UNASSIGNED, UNASSIGNED, grid.member[level][home])
+        self.home = devices
+        self.above = parent_domains
+        self.here: Table = np.where(devices == UNASSIGNED, UNASSIGNED, grid.member[level][devices])
         self.moved = moved
         self.low, self.high = grid.low[level], grid.high[level]
         self.rng = rng
@@ -67,7 +67,7 @@ class _Floor:
         self._member = grid.member[level]
         self._domain_count = len(self._parent)
         self._excess = self._count() - grid.total[level]
-        replica_counts = np.bincount(home[home != UNASSIGNED], minlength=len(self._member))
+        replica_counts = np.bincount(devices[devices != UNASSIGNED], minlength=len(self._member))
         self._device_excess = replica_counts - grid.device_total
         self._children: dict[int, list[int]] = defaultdict(list)
         for domain, parent in enumerate(self._parent):
@@ -97,28 +97,28 @@ class _Floor:
     def _fix(self, column: int, replicas: list[int], children: list[int]) -> None:
         """Bring one partition's `replicas` under one parent domain within their bounds."""
         count: dict[int, int] = defaultdict(int)
-        homeless: list[int] = []
+        unassigned: list[int] = []
         for replica in sorted(replicas, key=lambda r: self._release_cost(r, column)):
             if self.here[replica, column] == UNASSIGNED:
-                homeless.append(replica)
+                unassigned.append(replica)
             count[int(self.here[replica, column])] += 1
         for replica in sorted(replicas, key=lambda r: self._release_cost(r, column)):
             domain = int(self.here[replica, column])
             if domain != UNASSIGNED and count[domain] > self.high[domain]:
                 count[domain] -= 1
                 self._release(replica, column)
-                homeless.append(replica)
+                unassigned.append(replica)
         for domain in children:
             while count[domain] < self.low[domain]:
                 replica = (
-                    homeless.pop() if homeless else self._cheapest_surplus(column, replicas, count)
+                    unassigned.pop() if unassigned else self._cheapest_surplus(column, replicas, count)
                 )
                 if self.here[replica, column] != UNASSIGNED:
                     count[int(self.here[replica, column])] -= 1
                     self._release(replica, column)
                 count[domain] += 1
                 self._assign(replica, column, domain)
-        for replica in homeless:
+        for replica in unassigned:
             domain = min(
                 (child for child in children if count[child] < self.high[child]),
                 key=lambda child: (self._excess[child], child),
@@ -187,17 +187,17 @@ class _Floor:
         rows = rows[occurrences(self.here[:, rows], domain) > self.low[domain]]
         columns = self.here[:, rows]
         full = np.zeros(self._domain_count, dtype=np.int64)
-        for replica, places in enumerate(columns):
-            at_bound = occurrences(columns[:replica], places) == 0
-            at_bound &= occurrences(columns, places) >= self.high[places]
-            full += np.bincount(places[at_bound], minlength=self._domain_count)
+        for replica, domains in enumerate(columns):
+            at_bound = occurrences(columns[:replica], domains) == 0
+            at_bound &= occurrences(columns, domains) >= self.high[domains]
+            full += np.bincount(domains[at_bound], minlength=self._domain_count)
         siblings = self._children[int(self._parent[domain])]
-        open_ = [
+        eligible = [
             child
             for child in siblings
             if child != domain and self.high[child] > 0 and full[child] < len(rows)
         ]
-        return sorted(open_, key=lambda child: (self._excess[child], child))
+        return sorted(eligible, key=lambda child: (self._excess[child], child))
 
     def _slots_of(self, domain: int) -> Integers:
         return np.flatnonzero(self.here.ravel() == domain)
@@ -212,9 +212,9 @@ class _Floor:
         slots = self._slots_of(source)
         slots = slots[self.rng.permutation(len(slots))]
         rows = slots % self.here.shape[1]
-        open_ = occurrences(self.here[:, rows], source) > self.low[source]
-        open_ &= occurrences(self.here[:, rows], target) < self.high[target]
-        slots, rows = slots[open_], rows[open_]
+        eligible = occurrences(self.here[:, rows], source) > self.low[source]
+        eligible &= occurrences(self.here[:, rows], target) < self.high[target]
+        slots, rows = slots[eligible], rows[eligible]
         order = np.argsort(self._transfer_cost(slots, rows), kind="stable")
         slots, rows = slots[order], rows[order]
         first = np.sort(np.unique(rows, return_index=True)[1])
@@ -223,12 +223,12 @@ class _Floor:
 
     def _transfer_cost(self, slots: Integers, rows: Integers) -> Integers:
         device = self.home.ravel()[slots]
-        on_its_way = (device == UNASSIGNED) | self.moved.ravel()[slots]
-        turn = _occurrence_ranks(device)
+        is_moving = (device == UNASSIGNED) | self.moved.ravel()[slots]
+        rank = _occurrence_ranks(device)
         surplus = np.where(device == UNASSIGNED, 0, self._device_excess[device])
-        cost = np.where(turn < surplus, 1, 2)
+        cost = np.where(rank < surplus, 1, 2)
         cost += 2 * self.moved[:, rows].any(axis=0)
-        return np.where(on_its_way, 0, cost).astype(np.int64)
+        return np.where(is_moving, 0, cost).astype(np.int64)
 
     def _transfer(self, link: Link, slots: Integers) -> None:
         source, target = link
@@ -254,6 +254,6 @@ def _occurrence_ranks(values: Table) -> Integers:
     ordered = values[order]
     starts = np.flatnonzero(np.r_[True, ordered[1:] != ordered[:-1]])
     lengths = np.diff(np.r_[starts, len(ordered)])
-    turns = np.empty(len(values), dtype=np.int64)
-    turns[order] = np.arange(len(ordered)) - np.repeat(starts, lengths)
-    return turns
+    ranks = np.empty(len(values), dtype=np.int64)
+    ranks[order] = np.arange(len(ordered)) - np.repeat(starts, lengths)
+    return ranks

@@ -48,19 +48,19 @@ class Exchange:
 
     def _round(self, *, again: bool) -> tuple[int, int]:
         """Make one offer per missing replica and return the (offered, accepted) counts."""
-        giving = np.flatnonzero(self._surplus > 0)
-        taking = np.flatnonzero(self._surplus < 0)
-        source = np.repeat(giving, self._surplus[giving])
-        target = np.repeat(taking, -self._surplus[taking])
+        overfull = np.flatnonzero(self._surplus > 0)
+        underfull = np.flatnonzero(self._surplus < 0)
+        source = np.repeat(overfull, self._surplus[overfull])
+        target = np.repeat(underfull, -self._surplus[underfull])
         target = target[self._rng.permutation(len(target))]
         offered = len(target)
         pick = self._starts[source] + self._rng.below(self._lengths[source])
         slot = self._slots[pick]
         replica, row = np.divmod(slot, self.table.shape[1])
 
-        open_ = self.table[replica, row] == source
-        open_ &= ~(self.moved[replica, row] if again else self._row_moved[row])
-        chosen = np.flatnonzero(open_)
+        eligible = self.table[replica, row] == source
+        eligible &= ~(self.moved[replica, row] if again else self._row_moved[row])
+        chosen = np.flatnonzero(eligible)
         chosen = chosen[np.sort(np.unique(row[chosen], return_index=True)[1])]
         source, target, replica, row = (part[chosen] for part in (source, target, replica, row))
         change, harmful = self.grid.effect(

@@ -94,8 +94,8 @@ def encode_epoch(epoch: Epoch) -> bytes:
         description_bytes=len(description),
         file_bytes=offset + CHECKSUM_BYTES,
     )
-    front = _HEAD.pack(*head) + entries + description
-    body = b"".join((front.ljust(_aligned(len(front)), b"\x00"), *tables))
+    preamble = _HEAD.pack(*head) + entries + description
+    body = b"".join((preamble.ljust(_aligned(len(preamble)), b"\x00"), *tables))
     return body + xxhash.xxh3_128_digest(body)
 
 
@@ -150,14 +150,14 @@ def _decode(view: memoryview) -> Epoch:
     )
 
     start = _HEAD.size + _ENTRY.size * head.entry_count
-    front = _aligned(start + head.description_bytes)
-    _require(front <= len(body), "the description extends past the end of the file")
+    tables_offset = _aligned(start + head.description_bytes)
+    _require(tables_offset <= len(body), "the description extends past the end of the file")
     description = msgspec.json.decode(
         view[start : start + head.description_bytes], type=_Description
     )
     devices = tuple(convert_device(fields) for fields in description.devices)
     contents = _Contents(1 << head.part_power, len(devices))
-    contents.read(body, head.entry_count, front)
+    contents.read(body, head.entry_count, tables_offset)
     _require(contents.since is not None, "the epochs of the partitions are missing")
     epoch = Epoch(
         head.number,
@@ -234,7 +234,7 @@ class _Contents:
         self._check_positions(rows.positions)
         partitions = rows.partitions.tolist()
         _require(
-            all(earlier < two for earlier, two in pairwise(partitions))
+            all(earlier < later for earlier, later in pairwise(partitions))
             and (not partitions or partitions[-1] < self._part_count)
             and all(replica < width for replica in rows.replicas),
             "moved replicas out of range or out of order",

@@ -39,16 +39,16 @@ class Grid:
         """Return how far each partition is from its bounds; 0 means within bounds."""
         result = np.zeros(rows.shape[1], dtype=np.int32)
         for level in range(len(LEVELS)):
-            places = self.member[level][rows]
+            domains = self.member[level][rows]
             high = self.high[level]
-            for replica, domain in enumerate(places):
+            for replica, domain in enumerate(domains):
                 first = np.ones(rows.shape[1], dtype=np.bool_)
-                for earlier in places[:replica]:
+                for earlier in domains[:replica]:
                     first &= earlier != domain
-                excess = occurrences(places, domain) - high[domain]
+                excess = occurrences(domains, domain) - high[domain]
                 result += np.where(first & (excess > 0), excess, 0)
             for needed in np.flatnonzero(self.low[level]):
-                missing = self.low[level][needed] - occurrences(places, needed)
+                missing = self.low[level][needed] - occurrences(domains, needed)
                 result += np.maximum(missing, 0)
         return result
 
@@ -63,13 +63,13 @@ class Grid:
         harmful = np.zeros(rows.shape[1], dtype=np.bool_)
         for level in range(len(LEVELS)):
             member, low, high = self.member[level], self.low[level], self.high[level]
-            places = member[rows]
-            gone, come = member[source], member[target]
-            leaving = occurrences(places, gone)
-            joining = occurrences(places, come)
-            apart = gone != come
-            worse = ((leaving <= low[gone]) & apart, (joining >= high[come]) & apart)
-            better = ((leaving > high[gone]) & apart, (joining < low[come]) & apart)
+            domains = member[rows]
+            source_domain, target_domain = member[source], member[target]
+            leaving = occurrences(domains, source_domain)
+            joining = occurrences(domains, target_domain)
+            apart = source_domain != target_domain
+            worse = ((leaving <= low[source_domain]) & apart, (joining >= high[target_domain]) & apart)
+            better = ((leaving > high[source_domain]) & apart, (joining < low[target_domain]) & apart)
             for flags in worse:
                 change += flags
                 harmful |= flags
@@ -78,10 +78,10 @@ class Grid:
         return change, harmful
 
 
-def occurrences(places: Table, domain: Table | np.int64 | int) -> Table:
+def occurrences(domains: Table, domain: Table | np.int64 | int) -> Table:
     """Count how often each column contains a domain (given per column or once)."""
-    result = np.zeros(places.shape[1], dtype=np.int32)
-    for row in places:
+    result = np.zeros(domains.shape[1], dtype=np.int32)
+    for row in domains:
         result += row == domain
     return result
 

@@ -22,75 +22,75 @@ MIXING_ROUNDS_PER_REPLICA = 4
 
 def initial_table(grid: Grid, part_count: int, width: int, rng: SeededRandom) -> Table:
     """Return a (width, part_count) table that meets all totals and bounds of the grid."""
-    above: Table = np.zeros((width, part_count), dtype=np.int32)
-    high_above: Table = np.array([width], dtype=np.int32)
+    parent_domains: Table = np.zeros((width, part_count), dtype=np.int32)
+    parent_high: Table = np.array([width], dtype=np.int32)
     for level in range(len(LEVELS)):
-        here = _assign_level(grid, level, above, rng)
-        if _needs_mixing(grid, level, high_above):
+        domains = _assign_level(grid, level, parent_domains, rng)
+        if _needs_mixing(grid, level, parent_high):
             for _ in range(MIXING_ROUNDS_PER_REPLICA * width):
-                _swap_pairs(grid, level, above, here, rng=rng)
-        above, high_above = here, grid.high[level]
-    device_of_place = np.argsort(grid.member[-1]).astype(np.int32)
-    return _shuffle_replicas(device_of_place[above], rng)
+                _swap_pairs(grid, level, parent_domains, domains, rng=rng)
+        parent_domains, parent_high = domains, grid.high[level]
+    device_of_leaf = np.argsort(grid.member[-1]).astype(np.int32)
+    return _shuffle_replicas(device_of_leaf[parent_domains], rng)
 
 
-def _assign_level(grid: Grid, level: int, above: Table, rng: SeededRandom) -> Table:
-    """Assign every replica a domain on `level` under its domain in `above`."""
-    width, part_count = above.shape
+def _assign_level(grid: Grid, level: int, parent_domains: Table, rng: SeededRandom) -> Table:
+    """Assign every replica a domain on `level` under its domain in `parent_domains`."""
+    width, part_count = parent_domains.shape
     # Ordinal of the replica among its partition's replicas in that domain.
-    turn = np.empty_like(above)
-    count = np.empty_like(above)
-    for replica, domain in enumerate(above):
-        turn[replica] = occurrences(above[:replica], domain)
-        count[replica] = occurrences(above, domain)
+    ordinal = np.empty_like(parent_domains)
+    count = np.empty_like(parent_domains)
+    for replica, domain in enumerate(parent_domains):
+        ordinal[replica] = occurrences(parent_domains[:replica], domain)
+        count[replica] = occurrences(parent_domains, domain)
     # Partitions with more replicas in the domain come first in every round. The last, shorter round
     # then stays a full cycle away from the previous round.
-    most = np.zeros(int(above.max()) + 1, dtype=np.int32)
-    np.maximum.at(most, above[0], count[0])
+    max_count = np.zeros(int(parent_domains.max()) + 1, dtype=np.int32)
+    np.maximum.at(max_count, parent_domains[0], count[0])
     for replica in range(1, width):
-        np.maximum.at(most, above[replica], count[replica])
-    group = (above * width + turn) * 2 + (count < most[above])
+        np.maximum.at(max_count, parent_domains[replica], count[replica])
+    group = (parent_domains * width + ordinal) * 2 + (count < max_count[parent_domains])
 
     # Each domain deals in its own order, which is the same in every round. `slots` runs partition
     # by partition, so equal keys keep a partition's replicas in order.
-    salt = rng.words(part_count)[:, None] ^ (above.T.astype(np.uint64) * np.uint64(GAMMA))
+    salt = rng.words(part_count)[:, None] ^ (parent_domains.T.astype(np.uint64) * np.uint64(GAMMA))
     order = random_order(scramble(salt).ravel())
     slots = (np.arange(part_count)[:, None] + np.arange(width) * part_count).ravel()[order]
     slots = slots[_stable_order(group.ravel()[slots])]
 
-    here = np.empty(width * part_count, dtype=np.int32)
+    domains = np.empty(width * part_count, dtype=np.int32)
     children = rng.permutation(len(grid.parent[level]))
     children = children[_stable_order(grid.parent[level][children])]
-    here[slots] = np.repeat(children, grid.total[level][children])
-    return here.reshape(width, part_count)
+    domains[slots] = np.repeat(children, grid.total[level][children])
+    return domains.reshape(width, part_count)
 
 
-def _needs_mixing(grid: Grid, level: int, high_above: Table) -> bool:
+def _needs_mixing(grid: Grid, level: int, parent_high: Table) -> bool:
     """Return True if a domain has several replicas of a partition that can be swapped."""
     loose = grid.low[level] < grid.high[level]
-    return bool(np.any(loose & (high_above[grid.parent[level]] > 1)))
+    return bool(np.any(loose & (parent_high[grid.parent[level]] > 1)))
 
 
-def _swap_pairs(grid: Grid, level: int, above: Table, here: Table, *, rng: SeededRandom) -> None:
+def _swap_pairs(grid: Grid, level: int, parent_domains: Table, domains: Table, *, rng: SeededRandom) -> None:
     """Pair partitions at random and swap one replica's domain where bounds allow."""
-    width, part_count = above.shape
+    width, part_count = parent_domains.shape
     rows = rng.permutation(part_count)
     replica = rng.below(np.full(part_count, width, dtype=np.int64))
-    rows = rows[_stable_order(above[replica[rows], rows])]
-    first, two = rows[0 : len(rows) // 2 * 2 : 2], rows[1::2]
-    same = above[replica[first], first] == above[replica[two], two]
-    first, two = first[same], two[same]
-    place_one, place_two = here[replica[first], first], here[replica[two], two]
+    rows = rows[_stable_order(parent_domains[replica[rows], rows])]
+    first, second = rows[0 : len(rows) // 2 * 2 : 2], rows[1::2]
+    same = parent_domains[replica[first], first] == parent_domains[replica[second], second]
+    first, second = first[same], second[same]
+    first_domain, second_domain = domains[replica[first], first], domains[replica[second], second]
     low, high = grid.low[level], grid.high[level]
-    rows_one, rows_two = here[:, first], here[:, two]
-    legal = place_one != place_two
-    legal &= occurrences(rows_one, place_two) < high[place_two]
-    legal &= occurrences(rows_two, place_one) < high[place_one]
-    legal &= occurrences(rows_one, place_one) > low[place_one]
-    legal &= occurrences(rows_two, place_two) > low[place_two]
-    first, two = first[legal], two[legal]
-    here[replica[first], first] = place_two[legal]
-    here[replica[two], two] = place_one[legal]
+    first_rows, second_rows = domains[:, first], domains[:, second]
+    legal = first_domain != second_domain
+    legal &= occurrences(first_rows, second_domain) < high[second_domain]
+    legal &= occurrences(second_rows, first_domain) < high[first_domain]
+    legal &= occurrences(first_rows, first_domain) > low[first_domain]
+    legal &= occurrences(second_rows, second_domain) > low[second_domain]
+    first, second = first[legal], second[legal]
+    domains[replica[first], first] = second_domain[legal]
+    domains[replica[second], second] = first_domain[legal]
 
 
 def _shuffle_replicas(table: Table, rng: SeededRandom) -> Table:

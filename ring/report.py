@@ -87,12 +87,12 @@ def report_table(epoch: Epoch, width: int) -> TableReport:
         )
         for position, device in enumerate(epoch.devices)
     )
-    crowded = count_crowded(epoch.tables[width], width, tree, weights)
+    undispersed = count_crowded(epoch.tables[width], width, tree, weights)
     return TableReport(
         width,
         balance_percent=max(abs(row.off_percent) for row in rows),
         weight_balance_percent=max(abs(_off_percent(row.assigned, row.by_weight)) for row in rows),
-        dispersion_percent=100 * crowded / epoch.part_count,
+        dispersion_percent=100 * undispersed / epoch.part_count,
         rows=rows,
     )
 
@@ -130,26 +130,26 @@ class _Distance:
             if not self._usable[position]:
                 return False
         for level, member in enumerate(self._tree.member):
-            places = tuple([member[position] for position in row])
-            if len(set(places)) == len(places):
+            domains = tuple([member[position] for position in row])
+            if len(set(domains)) == len(domains):
                 # Domains that differ on this level also differ on every deeper level.
                 return True
-            if not self._is_even(level, places):
+            if not self._is_even(level, domains):
                 return False
         return False
 
-    def _is_even(self, level: int, places: tuple[int, ...]) -> bool:
-        key = (level, places)
-        verdict = self._memo.get(key)
-        if verdict is None:
+    def _is_even(self, level: int, domains: tuple[int, ...]) -> bool:
+        key = (level, domains)
+        is_even = self._memo.get(key)
+        if is_even is None:
             if len(self._memo) >= MEMO_MAX:
                 self._memo.clear()
-            verdict = self._memo[key] = self._evaluate(level, places)
-        return verdict
+            is_even = self._memo[key] = self._evaluate(level, domains)
+        return is_even
 
-    def _evaluate(self, level: int, places: tuple[int, ...]) -> bool:
-        count = Counter(places)
-        parents = {self._tree.parent[level][domain] for domain in places}
+    def _evaluate(self, level: int, domains: tuple[int, ...]) -> bool:
+        count = Counter(domains)
+        parents = {self._tree.parent[level][domain] for domain in domains}
         for parent in parents:
             children = self._children[level][parent]
             lows, highs = even_bounds(

@@ -37,10 +37,10 @@ def add_replica(grid: Grid, before: Table, goal: Table) -> tuple[Table, int]:
     best_score = np.full(before.shape[1], np.iinfo(np.int32).max, dtype=np.int32)
     missing = np.zeros(before.shape[1], dtype=np.int32)
     for candidate in goal:
-        able = ~(before == candidate).any(axis=0)
-        missing += able
+        eligible = ~(before == candidate).any(axis=0)
+        missing += eligible
         score, _ = grid.effect(before, before[-1], candidate)
-        better = able & (score < best_score)
+        better = eligible & (score < best_score)
         best[-1, better] = candidate[better]
         best_score[better] = score[better]
     return best, int(np.count_nonzero(missing > 1))
@@ -71,12 +71,12 @@ def _best_moves(grid: Grid, before: Table, goal: Table) -> Table:
     best_score = np.full(count, np.iinfo(np.int32).max, dtype=np.int32)
     for replica in range(width):
         for other in range(width):
-            able = changed[replica] & changed[other]
-            if not able.any():
+            eligible = changed[replica] & changed[other]
+            if not eligible.any():
                 continue
             change, _ = grid.effect(before, before[replica], goal[other])
             score = change * 2 + ~emptied[replica]
-            better = able & (score < best_score)
+            better = eligible & (score < best_score)
             best[:, better] = before[:, better]
             best[replica, better] = goal[other, better]
             best_score[better] = score[better]

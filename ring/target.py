@@ -55,11 +55,11 @@ def device_shares(
     spread = _spread_shares(tree, by_weight, width)
     if overload is None:
         return spread
-    needed = max(far / near - 1 for far, near in zip(spread, by_weight, strict=True) if near)
+    needed = max(dispersed / weighted - 1 for dispersed, weighted in zip(spread, by_weight, strict=True) if weighted)
     if needed <= Fraction(overload):
         return spread
     part = Fraction(overload) / needed
-    return [near + (far - near) * part for far, near in zip(spread, by_weight, strict=True)]
+    return [weighted + (dispersed - weighted) * part for dispersed, weighted in zip(spread, by_weight, strict=True)]
 
 
 def weight_shares(weights: Sequence[float], width: int) -> list[Fraction]:

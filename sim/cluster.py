@@ -48,25 +48,25 @@ POLICIES = (
 )
 
 
-def process_name(number: int, each: int = 1) -> str:
-    """Return the name of the process serving a device, with `each` devices per process."""
-    return f"o{number - number % each}"
+def process_name(number: int, devices_per_process: int = 1) -> str:
+    """Return the name of the process serving a device, with `devices_per_process` devices per process."""
+    return f"o{number - number % devices_per_process}"
 
 
-def ring_device(number: int, each: int = 1) -> RingDevice:
-    """Return the ring entry for a device, with `each` devices per process."""
-    name, process = f"o{number}", process_name(number, each)
+def ring_device(number: int, devices_per_process: int = 1) -> RingDevice:
+    """Return the ring entry for a device, with `devices_per_process` devices per process."""
+    name, process = f"o{number}", process_name(number, devices_per_process)
     return RingDevice(number, name, 1, 1, process, f"tcp:{process}:{PORT}", f"/{name}", 1.0)
 
 
-def build_draft(count: int, copies: int = COPIES, each: int = 1) -> Draft:
-    """Return a draft of `count` devices, with `each` devices per process.
+def build_draft(count: int, copies: int = COPIES, devices_per_process: int = 1) -> Draft:
+    """Return a draft of `count` devices, with `devices_per_process` devices per process.
 
     A lower `copies` gives the ring of a cloud that started with that many disks.
     """
-    devices = tuple(ring_device(number, each) for number in range(count))
-    few = Policy(0, f"replicated-{copies}", "replicated", replicas=copies, is_default=True)
-    policies = POLICIES if copies == COPIES else (few,)
+    devices = tuple(ring_device(number, devices_per_process) for number in range(count))
+    reduced_policy = Policy(0, f"replicated-{copies}", "replicated", replicas=copies, is_default=True)
+    policies = POLICIES if copies == COPIES else (reduced_policy,)
     return Draft(Settings(PART_POWER, SEED, copies), policies, devices)
 
 
@@ -200,10 +200,10 @@ class PrimaryNode:
     async def next_epoch(self) -> Epoch | None:
         """Return the next epoch towards the goal, or clear the goal once it is reached."""
         assert self.goal is not None
-        following = next_epoch(self.goal.as_wide_as(self.epoch), self.epoch)
-        if following is None:
+        epoch = next_epoch(self.goal.as_wide_as(self.epoch), self.epoch)
+        if epoch is None:
             self.goal = None
-        return following
+        return epoch
 
     def start(self) -> None:
         """Connect to the cluster and start the conductor."""
@@ -217,8 +217,8 @@ class PrimaryNode:
         links.start()
         registers = Registers(links, broken=broken)
         conductor = Conductor(links, registers, self, Throttle(), broken=broken)
-        every_s = CONDUCT_S * (0.1 + env.random())
-        asyncio.ensure_future(conduct(conductor, every_s, self._saw))  # noqa: RUF006
+        interval_s = CONDUCT_S * (0.1 + env.random())
+        asyncio.ensure_future(conduct(conductor, interval_s, self._saw))  # noqa: RUF006
 
     def _saw(self, progress: Progress) -> None:
         self.progress = progress

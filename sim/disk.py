@@ -73,27 +73,27 @@ class DiskState:
             if path.endswith(".seg")
             for record in _old_records(data)
         ]
-        wild = self.rng.random() < self.faults.wild_rot_rate
-        if not wild:
+        anywhere = self.rng.random() < self.faults.wild_rot_rate
+        if not anywhere:
             candidates = [candidate for candidate in candidates if candidate[2] < candidate[3]]
         if not candidates:
             return ""
         path, start, body, end = self.rng.choice(candidates)
-        at = self.rng.randrange(start if wild else body, end)
+        offset = self.rng.randrange(start if anywhere else body, end)
         data = self.files[path]
-        if wild and self.rng.random() < 0.5:
-            if at % 2 and data is not self.segments()[-1]:
+        if anywhere and self.rng.random() < 0.5:
+            if offset % 2 and data is not self.segments()[-1]:
                 del data[start + 1 :]
                 return f"{path} from byte {start + 1} on"
-            at -= at % SECTOR_BYTES
+            offset -= offset % SECTOR_BYTES
             end = min(
-                at + SECTOR_BYTES,
+                offset + SECTOR_BYTES,
                 max(end for record_path, *_, end in candidates if record_path == path),
             )
-            data[at:end] = bytes(end - at)
-            return f"{path} sector at {at}"
-        data[at] ^= 1 << self.rng.randrange(8)
-        return f"{path} byte {at}"
+            data[offset:end] = bytes(end - offset)
+            return f"{path} sector at {offset}"
+        data[offset] ^= 1 << self.rng.randrange(8)
+        return f"{path} byte {offset}"
 
     def cut_at_damage(self) -> None:
         """Truncate each segment at its first unreadable record, as if torn (a mutant)."""
@@ -153,8 +153,8 @@ def _old_records(data: bytearray) -> list[tuple[int, int, int]]:
 class SimDisk:
     """One process's handle on a simulated disk."""
 
-    def __init__(self, platter: DiskState) -> None:
-        self.state = platter
+    def __init__(self, disk_state: DiskState) -> None:
+        self.state = disk_state
         self.dead = False
         self.gone = False  # The disk was unplugged while the process kept running.
 
@@ -245,27 +245,27 @@ class SimFile:
 
     async def append_synced(self, buffers: Sequence[Buffer]) -> None:
         """Write immediately and sync after a delay. A crash in between tears the write."""
-        platter = self._disk.state
+        disk_state = self._disk.state
         blob = b"".join(bytes(buffer) for buffer in buffers)
         data = self._alive()
-        if platter.write_errno:
-            data.extend(blob[: platter.rng.choice((len(blob) // 2, len(blob)))])
-            if platter.write_errno != errno.ENOSPC:
-                platter.dropped.setdefault(self._path, self._size)
-            raise OSError(platter.write_errno, "simulated device failure")
+        if disk_state.write_errno:
+            data.extend(blob[: disk_state.rng.choice((len(blob) // 2, len(blob)))])
+            if disk_state.write_errno != errno.ENOSPC:
+                disk_state.dropped.setdefault(self._path, self._size)
+            raise OSError(disk_state.write_errno, "simulated device failure")
         if len(blob) > self._disk.free_bytes():
             raise OSError(errno.ENOSPC, "no space left on device")
         del data[self._size :]
         start = self._size
-        data.extend(blob + bytes(platter.ahead_bytes))
-        platter.unsynced[self._path] = min(start, platter.unsynced.get(self._path, start))
-        delay = platter.faults.disk_s * (0.5 + platter.rng.random())
-        if platter.rng.random() < platter.faults.disk_spike_rate:
-            delay += 0.2 * platter.rng.random()
+        data.extend(blob + bytes(disk_state.ahead_bytes))
+        disk_state.unsynced[self._path] = min(start, disk_state.unsynced.get(self._path, start))
+        delay = disk_state.faults.disk_s * (0.5 + disk_state.rng.random())
+        if disk_state.rng.random() < disk_state.faults.disk_spike_rate:
+            delay += 0.2 * disk_state.rng.random()
         await asyncio.sleep(delay)
         self._alive()
-        if not platter.skip_sync:
-            platter.unsynced.pop(self._path, None)
+        if not disk_state.skip_sync:
+            disk_state.unsynced.pop(self._path, None)
         self._size = start + len(blob)
 
     def append_now(self, buffers: Sequence[Buffer]) -> bool:
@@ -298,10 +298,10 @@ class SimFile:
 
     def settle(self, offset: int) -> None:
         """Discard data that a failed write left only in the page cache."""
-        platter = self._disk.state
-        if platter.trust_cache:
+        disk_state = self._disk.state
+        if disk_state.trust_cache:
             return
-        start = platter.dropped.pop(self._path, None)
+        start = disk_state.dropped.pop(self._path, None)
         if start is not None:
             del self._alive()[start:]
             self._size = min(self._size, start)

@@ -61,9 +61,9 @@ def quiet() -> Faults:
 def swarm(rng: random.Random) -> Faults:
     """Draw the fault settings for a seed."""
 
-    def maybe(chance: float, low: float, high: float) -> float:
+    def maybe(probability: float, low: float, high: float) -> float:
         drawn = low + (high - low) * rng.random()
-        return drawn if rng.random() < chance else 0.0
+        return drawn if rng.random() < probability else 0.0
 
     drawn = Faults(
         latency_s=0.0002 + 0.002 * rng.random(),

@@ -75,15 +75,15 @@ class Entry:
 def content(name: str, version: int) -> bytes:
     """Return the deterministic content of one version of an object."""
     tag = f"{name}/{version};".encode()
-    chance = hashlib.sha256(tag).digest()
-    drawn = int.from_bytes(chance[:7], "big") / 2**56
-    least, most = 0, 0
+    digest = hashlib.sha256(tag).digest()
+    drawn = int.from_bytes(digest[:7], "big") / 2**56
+    minimum, maximum = 0, 0
     for share, lower, upper in SIZES:
-        least, most = lower, upper
+        minimum, maximum = lower, upper
         if drawn < share:
             break
         drawn -= share
-    size = least + int.from_bytes(chance[7:14], "big") % (most - least + 1)
+    size = minimum + int.from_bytes(digest[7:14], "big") % (maximum - minimum + 1)
     return tag + hashlib.shake_128(tag).digest(size)
 
 

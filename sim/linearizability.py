@@ -82,10 +82,10 @@ def check_key(operations: list[Operation], rules: Rules = apply) -> Operation | 
     Raises:
         SearchLimitExceeded: The search space is too large.
     """
-    few = without_unseen(operations)
-    if len(few) < len(operations):
+    reduced = without_unseen(operations)
+    if len(reduced) < len(operations):
         with contextlib.suppress(SearchLimitExceeded):
-            if _check(few, rules) is None:
+            if _check(reduced, rules) is None:
                 return None  # This is the common case, and the reduced check is much faster.
     return _check(operations, rules)
 
@@ -130,15 +130,15 @@ def _linearize(
         for other, operation in pending.items():
             if other in applied:
                 continue
-            is_open = operation.outcome == h.UNKNOWN
-            if is_open:  # Try only one of several identical pending operations.
-                alike = (operation.kind, operation.value, operation.expected)
-                if alike in tried:
+            is_unknown = operation.outcome == h.UNKNOWN
+            if is_unknown:  # Try only one of several identical pending operations.
+                signature = (operation.kind, operation.value, operation.expected)
+                if signature in tried:
                     continue
-                tried.add(alike)
+                tried.add(signature)
             is_consistent, after = rules(operation, value)
             if not is_consistent or (
-                is_open and after == value
+                is_unknown and after == value
             ):  # A pending operation without effect can be treated as never applied.
                 continue
             config = (after, applied | {other})

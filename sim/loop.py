@@ -76,10 +76,10 @@ class SimLoop(asyncio.SelectorEventLoop):
 
     @staticmethod
     def _create_tracked_task(
-        loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any], **options: Any
+        loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, Any], **options: Any
     ) -> asyncio.Task[Any]:
         assert isinstance(loop, SimLoop)
-        task: asyncio.Task[Any] = asyncio.Task(work, loop=loop, **options)
+        task: asyncio.Task[Any] = asyncio.Task(coroutine, loop=loop, **options)
         node_tasks = loop.tasks_of.setdefault(NODE.get(), {})
         node_tasks[task] = None
         task.add_done_callback(lambda done: node_tasks.pop(done, None))
@@ -99,22 +99,22 @@ class SimLoop(asyncio.SelectorEventLoop):
     def end(self) -> None:
         """Cancel the remaining tasks and close the loop, so that none affects the next."""
         self.failures, saved_failures = [], self.failures
-        left = [task for tasks in self.tasks_of.values() for task in tasks]
-        for task in left:
+        remaining = [task for tasks in self.tasks_of.values() for task in tasks]
+        for task in remaining:
             task.cancel()
-        if left:
-            self.run_until_complete(asyncio.wait(left, timeout=LEFT_S))
+        if remaining:
+            self.run_until_complete(asyncio.wait(remaining, timeout=LEFT_S))
         self.failures = saved_failures
         self.close()
 
-    def run_as(self, node: str, work: Callable[[], Any]) -> Any:
+    def run_as(self, node: str, function: Callable[[], Any]) -> Any:
         """Call a function in a node's context.
 
         The node owns the tasks and connections that the function creates.
         """
         context = contextvars.copy_context()
         context.run(NODE.set, node)
-        return context.run(work)
+        return context.run(function)
 
     async def create_server(self, *args: Any, **options: Any) -> Any:
         """Listen on the simulated network."""

@@ -38,12 +38,12 @@ class Mover:
                 continue
             proxy = self._rng.choice(proxies)
             assert proxy.store is not None
-            work = self._move(proxy.store, self._rng.choice(self._keys))
-            await self._as(proxy.name, work)
+            move = self._move(proxy.store, self._rng.choice(self._keys))
+            await self._as(proxy.name, move)
 
-    async def _as(self, name: str, work: Coroutine[Any, Any, None]) -> None:
+    async def _as(self, name: str, move: Coroutine[Any, Any, None]) -> None:
         task = self._cluster.loop.run_as(
-            name, lambda: asyncio.ensure_future(asyncio.wait_for(work, OPERATION_TIMEOUT_S))
+            name, lambda: asyncio.ensure_future(asyncio.wait_for(move, OPERATION_TIMEOUT_S))
         )
         await asyncio.wait([task])
         if task.cancelled():

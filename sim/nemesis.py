@@ -45,9 +45,9 @@ class Nemesis:
             (faults.older_copy_after_s, self._restore_old_copy),
             (faults.clock_jump_every_s, self._jump),
         )
-        for every_s, action in plans:
-            if every_s:
-                self._tasks.append(asyncio.ensure_future(self._repeat(every_s, action)))
+        for interval_s, action in plans:
+            if interval_s:
+                self._tasks.append(asyncio.ensure_future(self._repeat(interval_s, action)))
 
     async def stop(self) -> None:
         """Stop injecting faults and heal the cluster."""
@@ -56,9 +56,9 @@ class Nemesis:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._cluster.clear_faults()
 
-    async def _repeat(self, every_s: float, action) -> None:  # type: ignore[no-untyped-def]  # noqa: ANN001
+    async def _repeat(self, interval_s: float, action) -> None:  # type: ignore[no-untyped-def]  # noqa: ANN001
         while True:
-            await asyncio.sleep(every_s * (0.3 + 1.4 * self._rng.random()))
+            await asyncio.sleep(interval_s * (0.3 + 1.4 * self._rng.random()))
             await action()
 
     def _note(self, text: str) -> None:
@@ -89,9 +89,9 @@ class Nemesis:
 
     async def _rot(self) -> None:
         """Corrupt data on the failing disk."""
-        hit = self._rotting.disk_state.rot()
-        if hit:
-            self._note(f"rot {self._rotting.name} {hit}")
+        damage = self._rotting.disk_state.rot()
+        if damage:
+            self._note(f"rot {self._rotting.name} {damage}")
 
     async def _change_ring(self) -> None:
         """Start a ring change to a random set of at least three devices.
@@ -116,19 +116,19 @@ class Nemesis:
         primary = self._cluster.primary
         assert primary is not None
         self._note(f"ring of {sorted(numbers)}")
-        each = self._cluster.faults.devices_each
-        devices = tuple(ring_device(number, each) for number in sorted(numbers))
+        devices_per_process = self._cluster.faults.devices_each
+        devices = tuple(ring_device(number, devices_per_process) for number in sorted(numbers))
         goal = dataclasses.replace(self._cluster.draft, devices=devices)
         primary.goal = goal.with_all_copies()
 
     async def _wipe(self) -> None:
         """Wipe one ring device, once per run, and start a ring change that replaces it."""
         nodes = self._cluster.nodes
-        inside = [device.id for device in self._cluster.newest.devices]
+        ring_device_ids = [device.id for device in self._cluster.newest.devices]
         if self._wiped or self._cluster.primary is None:
             return
         self._wiped = True
-        victim = self._rng.choice(inside)
+        victim = self._rng.choice(ring_device_ids)
         self._note(f"wipe o{victim}")
         nodes[victim].wipe()
         nodes[victim].start()
@@ -193,11 +193,11 @@ class Nemesis:
         others = [name for name in names if name not in side]
         one_way = self._rng.random() < self._cluster.faults.one_way_rate
         self._note(f"partition {' '.join(sorted(side))} one_way={one_way}")
-        for near in side:
-            for far in others:
-                self._cluster.net.block(near, far)
+        for source in side:
+            for target in others:
+                self._cluster.net.block(source, target)
                 if not one_way:
-                    self._cluster.net.block(far, near)
+                    self._cluster.net.block(target, source)
         await asyncio.sleep(0.2 + 2.0 * self._rng.random())
         self._cluster.net.heal()
         self._note("heal")

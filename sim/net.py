@@ -58,15 +58,15 @@ class Net:
         if listener is None:
             raise ConnectionRefusedError(f"no listener at {host}:{port}")
         server_node, server_factory = listener
-        near, far = self.stream(node, server_node), self.stream(server_node, node)
-        near.peer, far.peer = far, near
-        self._transports[near] = None
-        self._transports[far] = None
-        near.protocol = factory()
-        far.protocol = self.loop.run_as(server_node, server_factory)
-        near.protocol.connection_made(near)
-        self.loop.run_as(server_node, lambda: far.protocol.connection_made(far))
-        return near, near.protocol
+        client_end, server_end = self.stream(node, server_node), self.stream(server_node, node)
+        client_end.peer, server_end.peer = server_end, client_end
+        self._transports[client_end] = None
+        self._transports[server_end] = None
+        client_end.protocol = factory()
+        server_end.protocol = self.loop.run_as(server_node, server_factory)
+        client_end.protocol.connection_made(client_end)
+        self.loop.run_as(server_node, lambda: server_end.protocol.connection_made(server_end))
+        return client_end, client_end.protocol
 
     def stream(self, node: str, peer_node: str) -> SimTransport:
         """Create one end of a new connection."""

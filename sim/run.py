@@ -92,7 +92,7 @@ def run_seed(
 
 def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, moving: bool) -> Outcome:
     rng = random.Random(seed)
-    chosen = faults or swarm(rng)
+    chosen_faults = faults or swarm(rng)
     loop = SimLoop()
     log: list[str] = []
     history, version_history = History(), History()
@@ -102,18 +102,18 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
         cluster = SimCluster(
             loop,
             rng.getrandbits(64),
-            chosen,
-            spares=2 if chosen.ring_every_s else 0,
+            chosen_faults,
+            spares=2 if chosen_faults.ring_every_s else 0,
             proxies=rng.randint(2, 3),
-            copies=_copies(seed, chosen),
+            copies=_copies(seed, chosen_faults),
             long_version_bytes=0 if seed // VERSIONS_EVERY % 2 else LONG_BYTES,
             broken=broken,
         )
         uploads = 0 if seed % UPLOADS_EVERY else UPLOADS
-        keeper_count = (
+        version_client_count = (
             versioning_clients.CLIENTS if seed % VERSIONS_EVERY == VERSIONS_EVERY - 1 else 0
         )
-        live = _live(cluster, history, log, uploads, version_history, keeper_count, moving=moving)
+        live = _live(cluster, history, log, uploads, version_history, version_client_count, moving=moving)
         loop.run_until_complete(live)
     except InvariantViolation as wrong:
         problem = f"whole: {wrong}"
@@ -146,7 +146,7 @@ async def _live(
     log: list[str],
     uploads: int,
     version_history: History,
-    keeper_count: int,
+    version_client_count: int,
     *,
     moving: bool,
 ) -> None:
@@ -169,24 +169,24 @@ async def _live(
         Client(cluster, history, f"c{number}", keys, added, discards=not uploads)
         for number in range(CLIENTS)
     ]
-    work = [client.run(OPERATIONS) for client in clients]
+    workloads = [client.run(OPERATIONS) for client in clients]
     if uploads:
-        work.append(Uploader(cluster, history, keys).run(uploads))
-    if keeper_count:
-        room = (ACCOUNT, versioning_clients.CONTAINER)
-        await _until_done(partial(store.create_container, *room, policy=None, change={}))
+        workloads.append(Uploader(cluster, history, keys).run(uploads))
+    if version_client_count:
+        container_path = (ACCOUNT, versioning_clients.CONTAINER)
+        await _until_done(partial(store.create_container, *container_path, policy=None, change={}))
         # Establish the cluster time before any clock jumps.
         await _until_done(store.time.now_us)
-        work += [
+        workloads += [
             versioning_clients.VersioningClient(cluster, version_history, f"v{number}").run(
                 enables=not number
             )
-            for number in range(keeper_count)
+            for number in range(version_client_count)
         ]
-        work.append(versioning_clients.LifecycleRunner(cluster).run(versioning_clients.OPERATIONS))
+        workloads.append(versioning_clients.LifecycleRunner(cluster).run(versioning_clients.OPERATIONS))
     if moving and not loses_records(cluster.faults):
-        work.append(Mover(cluster, keys, kept=bool(keeper_count)).run())
-    await asyncio.gather(*work)
+        workloads.append(Mover(cluster, keys, kept=bool(version_client_count)).run())
+    await asyncio.gather(*workloads)
     await nemesis.stop()
     keys += added
     await _final_reads(cluster, history, keys)
@@ -196,7 +196,7 @@ async def _live(
     await _until_done(partial(_reclaim, cluster))
     await _sweep_all(cluster)
     await _final_reads(cluster, history, keys)
-    if keeper_count:
+    if version_client_count:
         store = cluster.proxies[-1].store
         assert store is not None
         await _until_done(
@@ -204,13 +204,13 @@ async def _live(
         )
 
 
-async def _until_done(act: Callable[[], Awaitable[object]]) -> None:
+async def _until_done(action: Callable[[], Awaitable[object]]) -> None:
     """Retry an action until it succeeds, which it must do after healing."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + HEAL_S
     while True:
         try:
-            await act()
+            await action()
             return
         except RingstackError as error:
             if loop.time() > deadline:
@@ -255,10 +255,10 @@ async def _scrub(cluster: SimCluster) -> None:
 async def _repair(cluster: SimCluster) -> None:
     """Run a repair pass. Raise Unavailable unless it was idle and all replicas match."""
     await cluster.proxies[0].heal()
-    done = await cluster.proxies[0].repair()
+    result = await cluster.proxies[0].repair()
     epoch = cluster.newest
-    if not done.complete or done.registers or done.blobs or done.handoffs:
-        raise Unavailable("Unrepaired", f"{done}")
+    if not result.complete or result.registers or result.blobs or result.handoffs:
+        raise Unavailable("Unrepaired", f"{result}")
     if cluster.proxies[0].epoch.number != epoch.number:
         raise Unavailable("OldRing", "the proxy has not received the newest ring")
     for range_id in sorted({r for node in cluster.nodes for r in node.device().ranges()}):
@@ -280,9 +280,9 @@ def range_ballots(device: Device, range_id: bytes) -> tuple[tuple[bytes, bytes],
 async def _reclaim(cluster: SimCluster) -> None:
     """Reclaim all tombstones and check that the replicas still match."""
     await _repair(cluster)
-    done = await cluster.proxies[0].reclaim(-CLOCK_ERROR_US)
-    if not done.complete or done.names:
-        raise Unavailable("Unreclaimed", f"{done}")
+    result = await cluster.proxies[0].reclaim(-CLOCK_ERROR_US)
+    if not result.complete or result.names:
+        raise Unavailable("Unreclaimed", f"{result}")
     for number in [device.id for device in cluster.newest.devices]:
         node = cluster.nodes[number]
         device = node.device()
@@ -301,17 +301,17 @@ async def _sweep_all(cluster: SimCluster) -> None:
     """
     for _ in range(PASSES_MAX):
         await _until_done(partial(_sweep, cluster))
-        left = _orphans(cluster)
-        if not left:
+        orphans = _orphans(cluster)
+        if not orphans:
             return
-    raise InvariantViolation(f"swept: {left[0]} holds an unreferenced blob")
+    raise InvariantViolation(f"swept: {orphans[0]} holds an unreferenced blob")
 
 
 async def _sweep(cluster: SimCluster) -> None:
     """Run a full pass of the orphan sweep."""
-    done = await cluster.proxies[0].sweep()
-    if done.problem:
-        raise Unavailable("Unswept", done.problem)
+    result = await cluster.proxies[0].sweep()
+    if result.problem:
+        raise Unavailable("Unswept", result.problem)
 
 
 def _orphans(cluster: SimCluster) -> list[str]:

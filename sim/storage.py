@@ -112,16 +112,16 @@ class ObjectProcess:
 
     def _open_missing(self) -> None:
         assert self._care is not None
-        have = {device.identity.device for device in self._opened}
+        open_ids = {device.identity.device for device in self._opened}
         for node in self.nodes:
-            if node.number not in have and node.may_open:
+            if node.number not in open_ids and node.may_open:
                 device = node.open(self.env)
                 self._opened.append(device)
                 self._care.begin(device)
 
     async def _usable(self, device: Device) -> bool:
-        platter = self._cluster.nodes[device.identity.device].disk_state
-        return not (platter.away or platter.write_errno)
+        disk_state = self._cluster.nodes[device.identity.device].disk_state
+        return not (disk_state.away or disk_state.write_errno)
 
     def kill(self, *, power_loss: bool) -> None:
         """Kill the process immediately. A power loss also discards unsynced data."""
@@ -220,22 +220,22 @@ class ObjectNode:
             self.disk_state.cut_at_damage()
         self._disk = SimDisk(self.disk_state)
         identity = DeviceIdentity(self.number, self.name, "sim", PART_POWER, SEED)
-        kind = next(
+        device_class = next(
             (BROKEN_DEVICES[name] for name in sorted(broken & BROKEN_DEVICES.keys())), Device
         )
         try:
-            device = kind(env, self._disk, self.index, identity)
+            device = device_class(env, self._disk, self.index, identity)
         except Corrupt as error:
             if error.code not in REBUILD_CODES:
                 raise
             self.index = self.index.crash()  # Retry as the next open attempt would.
-            device = kind(env, self._disk, self.index, identity)
+            device = device_class(env, self._disk, self.index, identity)
         device.release = self.release
         for mutant in broken & BROKEN_ACCEPTORS.keys():
             device.acceptor = BROKEN_ACCEPTORS[mutant](device.acceptor.floor_us)
         # With these mutants, the machine's own record would hide the bug.
-        alone = broken & {"damage-is-torn", "cache-is-evidence", "index-trusted"}
-        if not alone:
+        skip_marker_check = broken & {"damage-is-torn", "cache-is-evidence", "index-trusted"}
+        if not skip_marker_check:
             doubt_older_copy(device, self._opened, self._noted)
         self._opened, self._noted = device.state.opened, marker_values(device)
         self._device = device
@@ -272,11 +272,11 @@ class ObjectNode:
         """
         if device.state.doubt:
             return
-        now = registers_of(device)
+        ballots = registers_of(device)
         lost = [
             name
             for name, ballot in self._held.items()
-            if max(now.get(name, b""), device.reclaim.floor(name[1:RANGE_END])) < ballot
+            if max(ballots.get(name, b""), device.reclaim.floor(name[1:RANGE_END])) < ballot
         ]
         if lost:
             self._cluster.forgotten.append(

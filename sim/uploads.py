@@ -39,15 +39,15 @@ Handler = Callable[[Call], Awaitable[Response]]
 def call_of(
     store: Store,
     env: Env,
-    where: ObjectName,
+    key: ObjectName,
     query: Mapping[str, str] | None = None,
     *,
     body: bytes = b"",
     headers: Mapping[bytes, bytes] | None = None,
 ) -> Call:
     """Build an authenticated S3 request for an object, as passed to a handler."""
-    identity = Identity("sim", where.account)
-    target = Target(where.container, where.name)
+    identity = Identity("sim", key.account)
+    target = Target(key.container, key.name)
     verified = Verified(_SIGNED, b"")
     call = Call(store, env, target, identity=identity, verified=verified, quotas=Quotas(store))
     call.query, call.headers = query or {}, headers or {}
@@ -91,11 +91,11 @@ class Uploader:
 
     async def _upload(self, key: ObjectName, body: bytes) -> None:
         """Upload an object with a single part, which may be small."""
-        begun = await self._request(multipart.create_upload, key)
-        if begun is None:
+        initiated = await self._request(multipart.create_upload, key)
+        if initiated is None:
             return
-        assert isinstance(begun.body, bytes)
-        upload_id = parse(begun.body, "InitiateMultipartUploadResult").value("UploadId") or ""
+        assert isinstance(initiated.body, bytes)
+        upload_id = parse(initiated.body, "InitiateMultipartUploadResult").value("UploadId") or ""
         query = {"uploadId": upload_id, "partNumber": "1"}
         if await self._request(multipart.upload_part, key, query=query, body=body) is None:
             return
@@ -103,36 +103,36 @@ class Uploader:
         loop = self._cluster.loop
         operation = self._history.call("uploader", h.PUT, "/".join(key[1:3]), loop.now)
         operation.value = joined_etag(body)
-        done = await self._request(
+        completed = await self._request(
             complete.complete_upload,
             key,
             query={"uploadId": upload_id},
             body=completion({1: etag}),
         )
-        if done is None:
+        if completed is None:
             operation.outcome = h.UNKNOWN
         else:
             operation.finish(loop.now, h.OK)
 
     async def _request(
-        self, handler: Handler, where: ObjectName, **options: Any
+        self, handler: Handler, key: ObjectName, **options: Any
     ) -> Response | None:
         """Send a request to random proxies until one succeeds, or return None.
 
         Earlier attempts keep running, because their proxies do not detect that the client has left.
         """
-        tries: set[asyncio.Task[Response]] = set()
+        attempts: set[asyncio.Task[Response]] = set()
         for _ in range(TRIES):
             proxy = self._rng.choice(self._cluster.proxies)
-            patience_s = self._rng.choice(TIMEOUT_S)
+            timeout_s = self._rng.choice(TIMEOUT_S)
             if proxy.store is None:
-                await asyncio.sleep(patience_s)
+                await asyncio.sleep(timeout_s)
                 continue
-            tries.add(
-                self._begin(proxy, call_of(proxy.store, proxy.env, where, **options), handler)
+            attempts.add(
+                self._begin(proxy, call_of(proxy.store, proxy.env, key, **options), handler)
             )
-            done, tries = await asyncio.wait(
-                tries, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
+            done, attempts = await asyncio.wait(
+                attempts, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
             )
             for task in done:
                 if not task.cancelled() and task.exception() is None:

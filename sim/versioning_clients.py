@@ -58,19 +58,19 @@ class VersioningClient:
             else:
                 await self._try(self._act, key)
 
-    async def _try(self, act: Any, *arguments: Any) -> None:
+    async def _try(self, action: Any, *arguments: Any) -> None:
         proxies = [proxy for proxy in self._cluster.proxies if proxy.store is not None]
         if not proxies:
             return
         proxy = self._rng.choice(proxies)
-        work = act(proxy.store, *arguments)
-        env, leap_us = proxy.env, 0 if self._rng.randrange(LEAP_EVERY) else LEAP_US
-        env.skew_us += leap_us
+        work = action(proxy.store, *arguments)
+        env, jump_us = proxy.env, 0 if self._rng.randrange(LEAP_EVERY) else LEAP_US
+        env.skew_us += jump_us
         task = self._cluster.loop.run_as(
             proxy.name, lambda: asyncio.ensure_future(asyncio.wait_for(work, OPERATION_TIMEOUT_S))
         )
         await asyncio.wait([task])
-        env.skew_us -= leap_us
+        env.skew_us -= jump_us
         if not task.cancelled() and isinstance(task.exception(), InvariantViolation):
             raise task.exception()
 

@@ -46,23 +46,23 @@ def apply(operation: Operation, state: State | None) -> tuple[bool, State | None
 
     A `state` of None is the initial state.
     """
-    is_kept, versions = state = state or State()
+    enabled, versions = state = state or State()
     kind, outcome, value = operation.kind, operation.outcome, operation.value
     if kind in {h.GET, LIST}:
-        left = _listed(versions, value or "") if kind == LIST else _read(versions, value)
-        return left is not None, state if left is None else State(is_kept, left)
+        remaining = _listed(versions, value or "") if kind == LIST else _read(versions, value)
+        return remaining is not None, state if remaining is None else State(enabled, remaining)
     holds = True
     if kind == ENABLE:
         after = State(True, versions)
     elif kind == h.PUT:
         new = Version(str(value), operation.expected == LOCKED)
-        after = State(is_kept, _aged((new, *versions)) if is_kept else (new,))
+        after = State(enabled, _aged((new, *versions)) if enabled else (new,))
     elif kind == h.DELETE:
-        holds = bool(is_kept or versions)
-        after = State(is_kept, _aged((Version(MARKER), *versions)) if is_kept else ())
+        holds = bool(enabled or versions)
+        after = State(enabled, _aged((Version(MARKER), *versions)) if enabled else ())
     else:
         target = next((version for version in versions if version.etag == operation.expected), None)
-        after = State(is_kept, tuple(version for version in versions if version is not target))
+        after = State(enabled, tuple(version for version in versions if version is not target))
         holds = kind == TAKE if target is None else not target.is_locked
         if outcome == h.REFUSED and target is not None and target.may_expire:
             return True, after  # The version had already expired.
@@ -94,13 +94,13 @@ def _read(versions: tuple[Version, ...], etag: str | None) -> tuple[Version, ...
 
 def _listed(versions: tuple[Version, ...], etags: str) -> tuple[Version, ...] | None:
     """Return the versions implied by a listing, or None if it is impossible."""
-    left: list[Version] = []
+    remaining: list[Version] = []
     rest = etags.split(",") if etags else []
     for version in versions:
         if rest and version.etag == rest[0]:
-            is_kept = len(left) <= NEWER_KEPT
-            left.append(version._replace(may_expire=False) if is_kept else version)
+            is_retained = len(remaining) <= NEWER_KEPT
+            remaining.append(version._replace(may_expire=False) if is_retained else version)
             del rest[0]
         elif not version.may_expire:
             return None
-    return None if rest else tuple(left)
+    return None if rest else tuple(remaining)

@@ -28,8 +28,8 @@ async def export_stack(db: Connection, row: Row) -> Row:
 
     Nested stacks appear among its resources.
     """
-    inner = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
-    within = {nested["id"]: nested for nested in inner if not nested["deleted_us"]}
+    nested_rows = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
+    nested_by_id = {nested["id"]: nested for nested in nested_rows if not nested["deleted_us"]}
     resources: Row = {}
     for resource in await stacks.resources_of(db, row["id"]):
         if resource["replaced"]:
@@ -39,9 +39,9 @@ async def export_stack(db: Connection, row: Row) -> Row:
             "resource_id": resource["physical_id"],
             "resource_data": resource["data"],
         }
-        if resource["physical_id"] in within:
-            more = await export_stack(db, within[resource["physical_id"]])
-            resources[resource["name"]]["resources"] = more["resources"]
+        if resource["physical_id"] in nested_by_id:
+            nested_export = await export_stack(db, nested_by_id[resource["physical_id"]])
+            resources[resource["name"]]["resources"] = nested_export["resources"]
     return {
         **{name: row[name] for name in ("name", "id", "action", "status", "project_id", "tags")},
         **{name: row["definition"][name] for name in DEFINITION_FIELDS},
@@ -52,14 +52,14 @@ async def export_stack(db: Connection, row: Row) -> Row:
 
 async def abandon_stack(db: Connection, service: Service, row: Row) -> None:
     """Mark a stack and its nested stacks as deleted, leaving the physical resources."""
-    tree = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
-    for nested in tree:
+    nested_rows = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
+    for nested in nested_rows:
         if not nested["deleted_us"]:
             await abandon_stack(db, service, nested)
     await rows.delete(db, stacks.RESOURCES, stacks.RESOURCES.c.stack_id == row["id"])
     await exports.remove(db, row["id"])
-    gone = {"action": stacks.DELETE, "status": stacks.COMPLETE, "deleted_us": service.now_us()}
-    await stacks.change(db, service, row, **gone, reason="Stack was abandoned")
+    deleted_columns = {"action": stacks.DELETE, "status": stacks.COMPLETE, "deleted_us": service.now_us()}
+    await stacks.change(db, service, row, **deleted_columns, reason="Stack was abandoned")
 
 
 def merge_adopt_data(body: Mapping[str, Any]) -> tuple[Row, Row]:

@@ -23,10 +23,10 @@ def contributing_admins(identity: Identity, project_id: str, *others: Iterable[s
     `others` is empty.
     """
     is_admin = "admin" in identity.roles and identity.project_id == project_id
-    before = [{str(user_id) for user_id in contributors} for contributors in others]
-    if not is_admin or not all(before):
+    earlier_groups = [{str(user_id) for user_id in contributors} for contributors in others]
+    if not is_admin or not all(earlier_groups):
         return ()
-    return tuple(sorted({identity.user_id}.union(*before)))
+    return tuple(sorted({identity.user_id}.union(*earlier_groups)))
 
 
 def hides_values_from(definition: Row, identity: Identity, project_id: str) -> bool:
@@ -42,5 +42,5 @@ def admins_of(stack: Row) -> Admins:
 
     The result is empty if another user contributed to the operation.
     """
-    part = "removers" if stack["action"] == "DELETE" else "admins"
-    return tuple(stack["definition"].get(part) or ())
+    key = "removers" if stack["action"] == "DELETE" else "admins"
+    return tuple(stack["definition"].get(key) or ())

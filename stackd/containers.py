@@ -58,8 +58,8 @@ class Containers:
             )
         token = await self._token_of(stack["project_id"], stack["user_id"])
         target = f"/v1/{account_of(stack)}/{path}"
-        sent = {"X-Auth-Token": token, **(headers or {})}
-        reply = await self._caller.call(method, target, body, headers=sent)
+        request_headers = {"X-Auth-Token": token, **(headers or {})}
+        reply = await self._caller.call(method, target, body, headers=request_headers)
         if reply.status < 300 or reply.status in {404, 409, 412, 416}:
             return reply
         text = f"{reply.body.decode(errors='replace')[:200].strip()} (HTTP {reply.status})"
@@ -86,8 +86,8 @@ class Containers:
                 f"TemplateURL must be {self.url}/BUCKET/KEY and refer to an object in this project"
             )
             raise Refused("BadAddress", text)
-        span = {"Range": f"bytes=0-{TEMPLATE_BYTES_MAX}"}
-        reply = await self.request(stack, "GET", quote(path), headers=span)
+        range_header = {"Range": f"bytes=0-{TEMPLATE_BYTES_MAX}"}
+        reply = await self.request(stack, "GET", quote(path), headers=range_header)
         if reply.status == 416:  # The object is empty.
             return ""
         if reply.status >= 400:

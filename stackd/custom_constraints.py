@@ -63,23 +63,23 @@ FORMAT_VALIDATORS: Mapping[str, Callable[[str], Any]] = {
 
 
 async def check(
-    task: ResourceContext, design: ResolvedTemplate, before: Mapping[str, Any] | None = None
+    context: ResourceContext, resolved: ResolvedTemplate, before: Mapping[str, Any] | None = None
 ) -> None:
     """Raise TemplateFault if a parameter value violates its custom constraint.
 
     Empty values and values unchanged from `before` are not checked.
     """
-    checks = await task.service.offload(_collect_checks, design, before or {})
-    for (name, kind, value), constraint in checks.items():
+    checks = await context.service.offload(_collect_checks, resolved, before or {})
+    for (name, constraint_name, value), constraint in checks.items():
         location = f"Parameter '{name}' is invalid"
-        if not await _is_satisfied(task, kind, value, location):
-            subject = "it" if design.template.parameters[name].get("hidden") else f'"{value[:255]}"'
-            reason = constraint.get("description") or f"{subject} does not validate {kind}"
-            raise TemplateFault(design.without_hidden(str(reason)), location)
+        if not await _is_satisfied(context, constraint_name, value, location):
+            subject = "it" if resolved.template.parameters[name].get("hidden") else f'"{value[:255]}"'
+            reason = constraint.get("description") or f"{subject} does not validate {constraint_name}"
+            raise TemplateFault(resolved.without_hidden(str(reason)), location)
 
 
 def _collect_checks(
-    design: ResolvedTemplate, before: Mapping[str, Any]
+    resolved: ResolvedTemplate, before: Mapping[str, Any]
 ) -> dict[tuple[str, str, str], Row]:
     """Return the constraints to check, keyed by (parameter name, kind, value).
 
@@ -88,10 +88,10 @@ def _collect_checks(
     """
     checks: dict[tuple[str, str, str], Row] = {}
     count = 0
-    for name, value in design.parameters.items():
+    for name, value in resolved.parameters.items():
         if value is UNKNOWN or value == before.get(name):
             continue
-        constraints = design.template.parameters[name].get("constraints") or ()
+        constraints = resolved.template.parameters[name].get("constraints") or ()
         custom = [candidate for candidate in constraints if candidate.get("custom_constraint")]
         values = [item for item in (value if isinstance(value, list) else [value]) if item != ""]
         count += len(custom) * len(values)
@@ -103,22 +103,22 @@ def _collect_checks(
     return checks
 
 
-async def _is_satisfied(task: ResourceContext, kind: str, value: str, location: str) -> bool:
+async def _is_satisfied(context: ResourceContext, constraint_name: str, value: str, location: str) -> bool:
     try:
-        if kind in FORMAT_VALIDATORS:
-            return bool(await task.service.offload(FORMAT_VALIDATORS[kind], value))
-        if task.stack.get("is_narrow") and (kind in SINGLE or kind in LISTS):
+        if constraint_name in FORMAT_VALIDATORS:
+            return bool(await context.service.offload(FORMAT_VALIDATORS[constraint_name], value))
+        if context.stack.get("is_narrow") and (constraint_name in SINGLE or constraint_name in LISTS):
             # A restricted credential cannot create stacks and must not read with member rights.
             return True
-        if kind in SINGLE:
-            return bool(await task.request("GET", f"{SINGLE[kind]}/{quote(value, safe='')}"))
-        if kind in LISTS:
-            return bool(await task.find(*LISTS[kind], value))
+        if constraint_name in SINGLE:
+            return bool(await context.request("GET", f"{SINGLE[constraint_name]}/{quote(value, safe='')}"))
+        if constraint_name in LISTS:
+            return bool(await context.find(*LISTS[constraint_name], value))
     # Time zone lookups raise the last two.
     except (NotFound, Conflict, ValueError, zoneinfo.ZoneInfoNotFoundError, OSError):
         return False
     except Refused as error:  # The caller is not permitted to look up the value.
-        raise TemplateFault(f"{kind} cannot be looked up ({error.code})", location) from None
-    text = f'the constraint "{kind[:80]}" is not supported'
-    text += did_you_mean(kind, [*FORMAT_VALIDATORS, *SINGLE, *LISTS])
+        raise TemplateFault(f"{constraint_name} cannot be looked up ({error.code})", location) from None
+    text = f'the constraint "{constraint_name[:80]}" is not supported'
+    text += did_you_mean(constraint_name, [*FORMAT_VALIDATORS, *SINGLE, *LISTS])
     raise TemplateFault(text, location, kind="NotSupported")

@@ -42,8 +42,8 @@ def report_internal_error(error: Exception, stack_id: str) -> str:
 class TemplateFault(Refused):
     """Error in a template, environment or parameter, with its location."""
 
-    def __init__(self, message: str, place: str = "", kind: str = "StackValidationFailed") -> None:
-        super().__init__(kind, f"{place}: {message}" if place else message)
+    def __init__(self, message: str, location: str = "", kind: str = "StackValidationFailed") -> None:
+        super().__init__(kind, f"{location}: {message}" if location else message)
 
 
 class StackFault(Fault):

@@ -37,20 +37,20 @@ def retained_definition(definition: Row) -> Row:
     )
 
 
-async def purge_deleted(db: Connection, now_us: int, kept_max: int = RETAINED_MAX) -> None:
-    """Remove deleted stacks that are too old or exceed `kept_max` in their project."""
+async def purge_deleted(db: Connection, now_us: int, retained_max: int = RETAINED_MAX) -> None:
+    """Remove deleted stacks that are too old or exceed `retained_max` in their project."""
     table = stacks.TABLE
     rank = sa.func.row_number().over(
         partition_by=table.c.project_id, order_by=table.c.deleted_us.desc()
     )
-    gone = (
+    deleted = (
         sa.select(table.c.id, table.c.deleted_us, rank.label("place"))
         .where(table.c.deleted_us > 0)
         .subquery()
     )
-    is_old = (gone.c.deleted_us < now_us - RETENTION_US) | (gone.c.place > kept_max)
+    is_expired = (deleted.c.deleted_us < now_us - RETENTION_US) | (deleted.c.place > retained_max)
     expired_ids = [
-        row["id"] for row in await rows.fetch_all(db, sa.select(gone.c.id).where(is_old))
+        row["id"] for row in await rows.fetch_all(db, sa.select(deleted.c.id).where(is_expired))
     ]
     for start in range(0, len(expired_ids), BATCH_SIZE):
         await rows.delete(db, table, table.c.id.in_(expired_ids[start : start + BATCH_SIZE]))

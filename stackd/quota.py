@@ -28,18 +28,18 @@ def size_of(value: Any) -> int:
     return len(msgspec.json.encode(value))
 
 
-async def check(db: Connection, project_id: str, more_bytes: int) -> None:
-    """Raise Fault 403 if `more_bytes` would exceed the project's quota."""
-    if not await has_room_for(db, project_id, more_bytes):
+async def check(db: Connection, project_id: str, extra_bytes: int) -> None:
+    """Raise Fault 403 if `extra_bytes` would exceed the project's quota."""
+    if not await has_room_for(db, project_id, extra_bytes):
         raise StackFault(403, "RequestLimitExceeded", exceeded_message())
 
 
-async def check_nested(db: Connection, project_id: str, more_bytes: int) -> None:
+async def check_nested(db: Connection, project_id: str, extra_bytes: int) -> None:
     """Raise Refused if a nested stack would exceed the project's quota.
 
     A nested stack stores its own copy of the values that its parent passes in.
     """
-    if more_bytes > SMALL_BYTES and not await has_room_for(db, project_id, more_bytes):
+    if extra_bytes > SMALL_BYTES and not await has_room_for(db, project_id, extra_bytes):
         raise Refused("RequestLimitExceeded", exceeded_message())
 
 
@@ -51,18 +51,18 @@ def exceeded_message() -> str:
     )
 
 
-async def has_room_for(db: Connection, project_id: str, more_bytes: int) -> bool:
-    """Return True if the project's quota allows `more_bytes` more."""
+async def has_room_for(db: Connection, project_id: str, extra_bytes: int) -> bool:
+    """Return True if the project's quota allows `extra_bytes` more."""
     table = stack.stack
-    alive = (table.c.project_id == project_id, table.c.deleted_us == 0)
-    stack_rows = await rows.fetch_all(db, sa.select(table.c.id, table.c.summary).where(*alive))
+    not_deleted = (table.c.project_id == project_id, table.c.deleted_us == 0)
+    stack_rows = await rows.fetch_all(db, sa.select(table.c.id, table.c.summary).where(*not_deleted))
     used_bytes = sum(row["summary"].get("bytes", 0) * DEFINITIONS_PER_STACK for row in stack_rows)
-    for other in (snapshot.snapshot, change_set.change_set):
-        in_project = other.c.stack_id.in_(sa.select(table.c.id).where(*alive))
+    for sized_table in (snapshot.snapshot, change_set.change_set):
+        in_project = sized_table.c.stack_id.in_(sa.select(table.c.id).where(*not_deleted))
         used_bytes += int(
             (
-                await db.execute(sa.select(sa.func.sum(other.c.size_bytes)).where(in_project))
+                await db.execute(sa.select(sa.func.sum(sized_table.c.size_bytes)).where(in_project))
             ).scalar()
             or 0
         )
-    return bool(used_bytes + more_bytes <= QUOTA_BYTES)
+    return bool(used_bytes + extra_bytes <= QUOTA_BYTES)

@@ -45,8 +45,8 @@ def _restore_entries(resources: Row) -> Row:
             entries[name] = {"type": resource["type"], SNAPSHOT_KEY: data[SNAPSHOT_KEY]}
         elif "resources" in resource:
             members = {key: data[key] for key in MEMBERSHIP if key in data}
-            within = _restore_entries(resource["resources"])
-            entries[name] = {"type": resource["type"], "members": members, "resources": within}
+            nested_entries = _restore_entries(resource["resources"])
+            entries[name] = {"type": resource["type"], "members": members, "resources": nested_entries}
     return entries
 
 

@@ -51,16 +51,16 @@ class Service:
         default_factory=WeakValueDictionary
     )
 
-    async def offload(self, work: Callable[[*Args], T], *args: *Args) -> T:
+    async def offload(self, function: Callable[[*Args], T], *args: *Args) -> T:
         """Run template processing in a thread, one call per project at a time.
 
         Processing can take seconds, and the small thread pool also verifies passwords.
         """
-        turn = self._offload_locks.setdefault(ASKER.get(), asyncio.Lock())
-        await turn.acquire()
-        running = asyncio.create_task(self.env.offload(partial(work, *args)))
+        lock = self._offload_locks.setdefault(ASKER.get(), asyncio.Lock())
+        await lock.acquire()
+        running = asyncio.create_task(self.env.offload(partial(function, *args)))
         # The thread keeps running even if the caller is cancelled.
-        running.add_done_callback(lambda _: turn.release())
+        running.add_done_callback(lambda _: lock.release())
         return await asyncio.shield(running)
 
     def context(self, project_id: str, user_id: str, *, is_admin: bool = False) -> RequestContext:

@@ -78,7 +78,7 @@ def _redacted_url(url: str) -> str:
 
 
 async def definition_from_request(
-    service: Service, owner: Row, body: Row, former: StackDefinition | None = None
+    service: Service, owner: Row, body: Row, previous: StackDefinition | None = None
 ) -> tuple[StackDefinition, bool]:
     """Build a request's stack definition, fetching all files that it references.
 
@@ -105,13 +105,13 @@ async def definition_from_request(
     try:
         async with asyncio.timeout(TIME_S):
             if container := body.get("files_container"):
-                top = f"{service.containers.url}/{path_of(str(container))}"
+                container_url = f"{service.containers.url}/{path_of(str(container))}"
                 for name in await _objects(service, owner, str(container)):
-                    await fetch(name, f"{top}/{quote(name)}")
+                    await fetch(name, f"{container_url}/{quote(name)}")
             if url and not body.get("template") and url not in request_files and url not in fetched:
                 await fetch(url, url)
             full_body = {**body, "files": {**request_files, **fetched}}
-            definition = await service.offload(build_definition, full_body, former)
+            definition = await service.offload(build_definition, full_body, previous)
             while missing := await service.offload(_missing, definition):
                 for name in missing:
                     await fetch(name, name)
@@ -158,15 +158,15 @@ def _missing(definition: StackDefinition) -> list[str]:
     )
     if not any(scheme in text for text in texts for scheme in SCHEMES):
         return []
-    waiting: list[Any] = [definition.template]
+    pending: list[Any] = [definition.template]
     targets = set[str]()
-    while waiting:
-        for name, resource in _resources(waiting.pop()).items():
-            for kind in {resource.type, *_members(resource.properties)}:
-                target = definition.environment.type_of(name, kind)
+    while pending:
+        for name, resource in _resources(pending.pop()).items():
+            for type_name in {resource.type, *_members(resource.properties)}:
+                target = definition.environment.type_of(name, type_name)
                 if is_template(target) and target not in targets:
                     targets.add(target)
-                    waiting += [definition.files[target]] if target in definition.files else []
+                    pending += [definition.files[target]] if target in definition.files else []
     return sorted(url for url in targets - definition.files.keys() if url.startswith(SCHEMES))
 
 

@@ -15,7 +15,7 @@ PAUSE_S_MAX = 5.0  # Longest pause between reconcile passes during a slow operat
 PASSES_MAX = 50  # Reconcile passes before yielding to other jobs.
 
 
-async def reconcile_job(service: Service, work: Row) -> Finish:
+async def reconcile_job(service: Service, job_row: Row) -> Finish:
     """Reconcile a stack as far as currently possible.
 
     Raises:
@@ -23,18 +23,18 @@ async def reconcile_job(service: Service, work: Row) -> Finish:
     """
 
     async def finish(db: Connection) -> None:
-        root = await rows.by_id(db, stacks.TABLE, work["subject_id"])
+        root = await rows.by_id(db, stacks.TABLE, job_row["subject_id"])
         if (
             root is not None and root["status"] == stacks.IN_PROGRESS
         ):  # A new operation has just been requested.
             await stacks.enqueue(db, service, root, anew=True)
 
     for _ in range(PASSES_MAX):
-        done = await reconcile_stack_tree(service, work["subject_id"])
-        if done is None:
+        made_progress = await reconcile_stack_tree(service, job_row["subject_id"])
+        if made_progress is None:
             return finish
-        if not done:
-            raise Reschedule(min(PAUSE_S_MAX, 0.5 + work["attempts"] / 20))
+        if not made_progress:
+            raise Reschedule(min(PAUSE_S_MAX, 0.5 + job_row["attempts"] / 20))
     raise Reschedule(0)
 
 

@@ -38,30 +38,30 @@ class Copy(NamedTuple):
 
 
 async def read_byte_ranges(
-    stretches: Sequence[ByteRange],
-    copy_of: Callable[[Extent], Copy | None],
-    late: Callable[[Target], None],
+    byte_ranges: Sequence[ByteRange],
+    source_of: Callable[[Extent], Copy | None],
+    on_timeout: Callable[[Target], None],
 ) -> list[bytes | None]:
     """Return the verified bytes of each range, or None where the batch read failed.
 
-    `late` is called for each device that times out.
+    `on_timeout` is called for each device that times out.
     """
-    results: list[bytes | None] = [None] * len(stretches)
+    results: list[bytes | None] = [None] * len(byte_ranges)
     calls: list[_Call] = []
     open_calls: dict[int, _Call] = {}
-    copies: dict[bytes, Copy | None] = {}
-    for number, stretch in enumerate(stretches):
-        blob = stretch.extent.blob
-        if blob not in copies:
-            copies[blob] = copy_of(stretch.extent)
-        copy = copies[blob]
-        if copy is None:
+    sources: dict[bytes, Copy | None] = {}
+    for number, byte_range in enumerate(byte_ranges):
+        blob = byte_range.extent.blob
+        if blob not in sources:
+            sources[blob] = source_of(byte_range.extent)
+        source = sources[blob]
+        if source is None:
             continue
-        call = open_calls.get(copy.target.device)
-        if call is None or call.byte_count + stretch.length > CALL_BYTES:
-            call = open_calls[copy.target.device] = _Call(copy.target, late)
+        call = open_calls.get(source.target.device)
+        if call is None or call.byte_count + byte_range.length > CALL_BYTES:
+            call = open_calls[source.target.device] = _Call(source.target, on_timeout)
             calls.append(call)
-        call.add(number, stretch, copy.piece)
+        call.add(number, byte_range, source.piece)
     await asyncio.gather(*(call.run(results) for call in calls))
     return results
 
@@ -69,16 +69,16 @@ async def read_byte_ranges(
 class _Call:
     """One batched request to one device."""
 
-    def __init__(self, target: Target, late: Callable[[Target], None]) -> None:
+    def __init__(self, target: Target, on_timeout: Callable[[Target], None]) -> None:
         self._target = target
-        self._late = late
+        self._late = on_timeout
         self._numbers: list[int] = []
         self._pieces: list[tuple[bytes, int, int, int]] = []
         self.byte_count = 0
 
-    def add(self, number: int, stretch: ByteRange, piece: int) -> None:
+    def add(self, number: int, byte_range: ByteRange, piece: int) -> None:
         """Add a range to the request."""
-        extent, start, length = stretch
+        extent, start, length = byte_range
         self._numbers.append(number)
         self._pieces.append((extent.blob, piece, extent.start + start, length))
         self.byte_count += length

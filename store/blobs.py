@@ -79,19 +79,19 @@ class Blobs:
         """
         blob = blob or self._env.random_bytes(wire.BLOB_ID_BYTES)
         layout = layout_of(policy, len(stripe))
-        primaries, others = self._primaries_and_handoffs(policy, blob, layout)
-        loan = None
+        primaries, handoffs = self._primaries_and_handoffs(policy, blob, layout)
+        shared_buffer = None
         if layout.coded:
             pieces = await self._fragments(policy, blob, owner, stripe)
         else:
             put = self._put(policy, blob, owner, layout.pieces[0], stripe, len(stripe))
             pieces = [(wire.encode(put), stripe)] * len(layout.pieces)
-            loan = self._cluster.shared_buffers.acquire(
+            shared_buffer = self._cluster.shared_buffers.acquire(
                 put, stripe, [target.bulk for target in primaries]
             )
-        writing = BlobWrite(primaries, others, layout.needed)
+        state = BlobWrite(primaries, handoffs, layout.needed)
         try:
-            stamp = await _WriteShell(writing, pieces, loan, self._slowness).run()
+            stamp = await _WriteShell(state, pieces, shared_buffer, self._slowness).run()
         except BaseException:
             self.drop([(blob, policy.id)])  # Any pieces already stored are useless.
             raise
@@ -168,7 +168,7 @@ class Blobs:
         available = await self._coded.gather(policy, extent, last=missing)
         codec, numbers, total = codec_of(policy), sorted(missing), extent.blob_size
         fragments = await self._env.offload(lambda: codec.restore(available, total, numbers))
-        giving = [
+        writes = [
             self._store_piece(
                 target,
                 wire.encode(
@@ -178,7 +178,7 @@ class Blobs:
             )
             for number, target in missing.items()
         ]
-        results = await asyncio.gather(*giving, return_exceptions=True)
+        results = await asyncio.gather(*writes, return_exceptions=True)
         failures = [result for result in results if result is not None]
         for failure in failures:
             if len(failures) == len(results) or not isinstance(failure, RingstackError):
@@ -246,12 +246,12 @@ class Blobs:
         is_eligible = extent.single and not extent.start
         return self._local.find(extent.blob, 0) if is_eligible else None
 
-    async def read_byte_ranges(self, stretches: Sequence[ByteRange]) -> list[Buffer | None]:
+    async def read_byte_ranges(self, byte_ranges: Sequence[ByteRange]) -> list[Buffer | None]:
         """Read and verify small ranges of many blobs, with one call per device.
 
         A result is None if that range must be read individually.
         """
-        results = await self._read_local_ranges(stretches)
+        results = await self._read_local_ranges(byte_ranges)
         missing = [number for number, data in enumerate(results) if data is None]
 
         def copy_of(extent: Extent) -> Copy | None:
@@ -264,23 +264,23 @@ class Blobs:
         def late(target: Target) -> None:
             self._slowness.mark_slow(target.device, asyncio.get_running_loop().time())
 
-        answers = await read_byte_ranges([stretches[number] for number in missing], copy_of, late)
+        answers = await read_byte_ranges([byte_ranges[number] for number in missing], copy_of, late)
         for number, data in zip(missing, answers, strict=True):
             results[number] = data
         return results
 
-    async def _read_local_ranges(self, stretches: Sequence[ByteRange]) -> list[Buffer | None]:
+    async def _read_local_ranges(self, byte_ranges: Sequence[ByteRange]) -> list[Buffer | None]:
         """Read the ranges that are available locally, with None for the others."""
         results: list[Buffer | None] = []
         policies = self._cluster.policies
-        copied = {
+        replicated_layouts = {
             candidate.id: layout_of(candidate, 0)
             for candidate in policies.values()
             if candidate.kind == "replicated"
         }
-        for number, (extent, start, length) in enumerate(stretches, 1):
+        for number, (extent, start, length) in enumerate(byte_ranges, 1):
             policy = policies[extent.policy]
-            layout = copied.get(policy.id) or layout_of(policy, extent.blob_size)
+            layout = replicated_layouts.get(policy.id) or layout_of(policy, extent.blob_size)
             results.append(
                 None
                 if layout.coded  # An erasure-coded fragment is not the plain data.
@@ -307,9 +307,9 @@ class Blobs:
     async def _read_copy(
         self, policy: Policy, blob: bytes, layout: Layout, start: int, length: int
     ) -> bytes | memoryview:
-        near = self._read_local(policy, blob, layout, start, length)
-        if near is not None:
-            return near
+        local_data = self._read_local(policy, blob, layout, start, length)
+        if local_data is not None:
+            return local_data
         head = wire.encode(wire.GetBlob(blob, layout.pieces[0], start, length))
         frame = await HedgedRead(
             self._candidates(policy, blob, layout), head, self._slowness, self._hedge_s
@@ -320,19 +320,19 @@ class Blobs:
 
     def _candidates(self, policy: Policy, blob: bytes, layout: Layout) -> Iterator[Target]:
         """Yield replicas to read, connected primaries first, spreading load by blob ID."""
-        primaries, others = self._primaries_and_handoffs(policy, blob, layout)
-        turn = blob[0] % len(primaries)
-        order = primaries[turn:] + primaries[:turn]
+        primaries, handoffs = self._primaries_and_handoffs(policy, blob, layout)
+        rotation = blob[0] % len(primaries)
+        order = primaries[rotation:] + primaries[:rotation]
         yield from sorted(order, key=partial(preference_key, self._slowness))
-        yield from others
+        yield from handoffs
 
     def _primaries_and_handoffs(
         self, policy: Policy, blob: bytes, layout: Layout
     ) -> tuple[tuple[Target, ...], Iterator[Target]]:
         """Return a blob's primary devices and the handoffs to use if one of them fails."""
         devices = self._cluster.blob_targets(blob, policy)
-        homes, rest = devices[: len(layout.pieces)], devices[len(layout.pieces) :]
-        return homes, itertools.chain(rest, self._cluster.blob_handoffs(blob, policy))
+        primaries, rest = devices[: len(layout.pieces)], devices[len(layout.pieces) :]
+        return primaries, itertools.chain(rest, self._cluster.blob_handoffs(blob, policy))
 
     def window_bytes(self, extent: Extent) -> int:
         """Return the read size for an extent. An erasure-coded stripe is read whole."""
@@ -350,15 +350,15 @@ class _WriteShell:
 
     def __init__(
         self,
-        writing: BlobWrite[Target],
+        state: BlobWrite[Target],
         pieces: list[tuple[bytes, bytes]],
-        loan: SharedBuffer | None,
-        slowness: DeviceHealth,
+        shared_buffer: SharedBuffer | None,
+        health: DeviceHealth,
     ) -> None:
-        self._writing = writing
+        self._writing = state
         self._pieces = pieces
-        self._shared_buffer = loan  # Shared buffer with the data common to all pieces.
-        self._slowness = slowness
+        self._shared_buffer = shared_buffer  # Shared buffer with the data common to all pieces.
+        self._slowness = health
         self._loop = asyncio.get_running_loop()
         # True once enough pieces are durable.
         self._future: asyncio.Future[bool] = self._loop.create_future()
@@ -390,10 +390,10 @@ class _WriteShell:
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
-        fault = None if self._future.done() or task.cancelled() else task.exception()
-        if fault is not None:
+        error = None if self._future.done() or task.cancelled() else task.exception()
+        if error is not None:
             # This is a bug in this process, so report it to the caller immediately.
-            self._future.set_exception(fault)
+            self._future.set_exception(error)
         if self._shared_buffer is not None and not self._tasks:
             self._shared_buffer.end()
             self._shared_buffer = None

@@ -51,9 +51,9 @@ class BodyWriter:
     """
 
     def __init__(
-        self, env: Env, blobs: Blobs, policy: Policy, owner: bytes, room: Capacity | None = None
+        self, env: Env, blobs: Blobs, policy: Policy, owner: bytes, capacity: Capacity | None = None
     ) -> None:
-        self._capacity = room
+        self._capacity = capacity
         self._refresher: asyncio.Task[None] | None = None
         self._refreshed_stamps: dict[bytes, int] = {}  # By blob ID.
         self._env = env
@@ -92,11 +92,11 @@ class BodyWriter:
             if self._refresher is not None:
                 self._refresher.cancel()
 
-    async def _refresh_stamps(self, room: Capacity) -> None:
+    async def _refresh_stamps(self, capacity: Capacity) -> None:
         """Touch the stored stripes regularly while space is low. No record references them yet."""
         while True:
             await asyncio.sleep(CACHE_S)
-            if await room.low_s() is None:
+            if await capacity.low_s() is None:
                 continue
             extents = [stripe.extent for stripe in self._stored_stripes()]
             try:
@@ -137,19 +137,19 @@ class BodyWriter:
     async def _stripes(self, body: AsyncIterator[bytes]) -> bytes:
         """Start writing each complete stripe, and return the remaining bytes."""
         parts: list[bytes | memoryview] = []
-        have = 0
+        buffered_bytes = 0
         async for chunk in body:
             rest = memoryview(chunk)
-            while have + len(rest) >= STRIPE_BYTES:
-                cut = STRIPE_BYTES - have
+            while buffered_bytes + len(rest) >= STRIPE_BYTES:
+                cut = STRIPE_BYTES - buffered_bytes
                 parts.append(rest[:cut])
                 await self._put(b"".join(parts))
                 if self._refresher is None and self._capacity is not None:
                     self._refresher = asyncio.create_task(self._refresh_stamps(self._capacity))
-                parts, have, rest = [], 0, rest[cut:]
+                parts, buffered_bytes, rest = [], 0, rest[cut:]
             if rest:
                 parts.append(rest if len(rest) < len(chunk) else chunk)
-                have += len(rest)
+                buffered_bytes += len(rest)
         return b"".join(parts)
 
     async def _send(self, stripe: bytes) -> None:

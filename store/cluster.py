@@ -233,9 +233,9 @@ class Cluster:
         """Wait up to `LEARN_TIMEOUT_S` for epoch `number` to be installed."""
         deadline = asyncio.get_running_loop().time() + LEARN_TIMEOUT_S
         while self.epoch.number < number:
-            left_s = deadline - asyncio.get_running_loop().time()
+            remaining_s = deadline - asyncio.get_running_loop().time()
             try:
-                async with asyncio.timeout(left_s):
+                async with asyncio.timeout(remaining_s):
                     await self._learned.wait()
             except TimeoutError:
                 return

@@ -90,12 +90,12 @@ class ClusterStore:
         self._ranges = Ranges(cluster, self.registers)
         self._containers = Containers(cluster, self.registers, self._ranges, broken=broken)
         self.blobs = Blobs(cluster)
-        self._capacity = room = Capacity(cluster) if reap_delay_s > LOW_SPACE_DELAY_S else None
+        self._capacity = capacity = Capacity(cluster) if reap_delay_s > LOW_SPACE_DELAY_S else None
         self.readers = Readers(
-            cluster.env, self.blobs, self.registers, self._ranges, reap_delay_s, room
+            cluster.env, self.blobs, self.registers, self._ranges, reap_delay_s, capacity
         )
         self.reaper = Reaper(
-            cluster.env, self.blobs, self.registers, reap_delay_s, self.readers.all, room
+            cluster.env, self.blobs, self.registers, reap_delay_s, self.readers.all, capacity
         )
         self.purge = Purge(self.registers, self._ranges, self._containers, self.reaper)
         self.records = ObjectRecords(
@@ -171,9 +171,9 @@ class ClusterStore:
         await self._containers.update(account, container, change)
 
     async def delete_container(self, account: str, container: str) -> None:
-        left = await self._containers.delete(account, container, self.purge.record_intent)
-        if left is not None:
-            self.purge.begin(left)
+        to_purge = await self._containers.delete(account, container, self.purge.record_intent)
+        if to_purge is not None:
+            self.purge.begin(to_purge)
 
     async def list_objects(
         self, account: str, container: str, query: ListQuery, *, space: str = OBJECTS
@@ -235,9 +235,9 @@ class ClusterStore:
         if check is not None:
             await self.records.check_early(where, check)
         handle = await self._containers.cached(where.account, where.container)
-        lies_in = self._policy(handle, policy)
+        target_policy = self._policy(handle, policy)
         writer = BodyWriter(
-            self._env, self.blobs, lies_in, handle.range_id(where.space), self._capacity
+            self._env, self.blobs, target_policy, handle.range_id(where.space), self._capacity
         )
         stored = await writer.write(body, hashed=hashed)
         try:
@@ -346,8 +346,8 @@ class ClusterStore:
         try:
             if record.overflow:  # The overflow record references the blobs.
                 if body is not None:
-                    aside = overflow_name_of(where, record.overflow)
-                    await self._move(aside, Move(self._env, record, expected_manifest, body, {}))
+                    overflow_name = overflow_name_of(where, record.overflow)
+                    await self._move(overflow_name, Move(self._env, record, expected_manifest, body, {}))
                 body, expected_manifest = None, ()
             await self._move(where, Move(self._env, record, expected_manifest, body, change, check))
         except Refused:
@@ -384,8 +384,8 @@ class ClusterStore:
     ) -> None:
 
         async def use(handle: Handle) -> None:
-            wheres = [ObjectName(account, container, name, space) for name in objects]
-            registers = [register_of(handle, where) for where in wheres]
+            object_names = [ObjectName(account, container, name, space) for name in objects]
+            registers = [register_of(handle, where) for where in object_names]
             await self.registers.overwrite(registers, NewRecord(envelope.NIL))
 
         for name in objects:
@@ -461,14 +461,14 @@ class ClusterStore:
                 return await self._copy_written(source, where, draft, check, writer, body)
         record, stamp = source.record, wire.NOTHING_NEW
         # A copy onto itself keeps the same blob references.
-        is_itself = source.where == where and not record.overflow
-        if not is_itself:
+        is_self_copy = source.where == where and not record.overflow
+        if not is_self_copy:
             await self.records.share([source])
             stamp = await self.blobs.touch(record.manifest)
         stored = StoredBody(record.manifest, source.inline, record.body_size, record.etag, stamp)
         draft = draft._replace(size=record.size if draft.size is None else draft.size)
-        itself = record if is_itself else None
-        decision = Decision(self._env, draft, stored, check, shared=True, source=itself)
+        same_record = record if is_self_copy else None
+        decision = Decision(self._env, draft, stored, check, shared=True, source=same_record)
         return await self.records.commit(where, decision)
 
     async def _copy_written(
@@ -482,13 +482,13 @@ class ClusterStore:
     ) -> StoredObject:
         """Commit a copy whose body was written to new blobs."""
         record = source.record
-        itself = record if source.where == where and not record.overflow else None
+        same_record = record if source.where == where and not record.overflow else None
         draft = draft._replace(
             size=record.size if draft.size is None else draft.size, etag=draft.etag or record.etag
         )
         try:
             return await self.records.commit(
-                where, Decision(self._env, draft, body, check, source=itself)
+                where, Decision(self._env, draft, body, check, source=same_record)
             )
         except Refused:
             await writer.abandon()
@@ -515,13 +515,13 @@ class ClusterStore:
             return await self.records.commit(where, decision, request_id=request_id)
         if sum(source.record.extent_count for source, _, _ in pieces) > MANIFEST_ENTRIES_MAX:
             raise Refused("ManifestTooLong", "the object would consist of too many pieces")
-        alone = adopt and all(source.record.owns_blobs for source, _, _ in pieces)
+        sole_owner = adopt and all(source.record.owns_blobs for source, _, _ in pieces)
         await self.records.share([source for source, _, _ in pieces])
         manifest, stamp = await self._manifest_of(where, pieces, policy)
         size = sum(extent.length for extent in manifest)
         stamp = min(stamp, await self.blobs.touch(manifest))
         stored = StoredBody(tuple(manifest), b"", size, draft.etag, stamp)
-        decision = Decision(self._env, draft, stored, check, shared=not alone, borrowed=alone)
+        decision = Decision(self._env, draft, stored, check, shared=not sole_owner, borrowed=sole_owner)
         return await self.records.commit(where, decision, request_id=request_id)
 
     async def new_request(self, where: ObjectName) -> bytes:
@@ -555,7 +555,7 @@ class ClusterStore:
         Inline pieces are written to new blobs.
         """
         handle = await self._containers.cached(where.account, where.container)
-        lies_in = self._policy(handle, policy)
+        target_policy = self._policy(handle, policy)
         owner = handle.range_id(where.space)
         manifest: list[Extent] = []
         stamp = wire.NOTHING_NEW
@@ -566,7 +566,7 @@ class ClusterStore:
                 manifest.extend(slice_extents(source.record.manifest, start, length))
             else:
                 data = source.inline[start : start + length]
-                written = await self.blobs.write(lies_in, owner, data)
+                written = await self.blobs.write(target_policy, owner, data)
                 manifest.append(written.extent)
                 stamp = min(stamp, written.stamp)
         return manifest, stamp

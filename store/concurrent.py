@@ -10,16 +10,16 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-async def each(items: Iterable[T], work: Callable[[T], Awaitable[R]], *, at_once: int) -> list[R]:
+async def each(items: Iterable[T], function: Callable[[T], Awaitable[R]], *, at_once: int) -> list[R]:
     """Call the function on every item, `at_once` at a time, and return results in order.
 
     The first failure is raised.
     """
-    gate = asyncio.Semaphore(at_once)
+    semaphore = asyncio.Semaphore(at_once)
 
     async def run_limited(item: T) -> R:
-        async with gate:
-            return await work(item)
+        async with semaphore:
+            return await function(item)
 
     try:
         async with asyncio.TaskGroup() as group:

@@ -148,12 +148,12 @@ class Containers:
         listed: Listed[ContainerRecord] = await self._ranges.page(
             account_range_id(account), 0, query, ContainerRecord
         )
-        real = [row.summary for row in listed.rows if row.summary is not None]
+        summaries = [row.summary for row in listed.rows if row.summary is not None]
         stats = iter(
             await self._ranges.stats(
                 [
                     (names.container_range(record.incarnation, OBJECTS), record.stage)
-                    for record in real
+                    for record in summaries
                 ]
             )
         )
@@ -183,13 +183,13 @@ class Containers:
             page: Listed[ContainerRecord] = await self._ranges.page(
                 account_range_id(account), 0, ListQuery(marker=marker), ContainerRecord
             )
-            real = {row.name: row.summary for row in page.rows if row.summary is not None}
+            summaries = {row.name: row.summary for row in page.rows if row.summary is not None}
             stats = await self._ranges.stats(
-                [(names.container_range(r.incarnation, PARTS), r.stage) for r in real.values()]
+                [(names.container_range(r.incarnation, PARTS), r.stage) for r in summaries.values()]
             )
             bytes_by_container |= {
                 name: part_stats.size_bytes
-                for name, part_stats in zip(real, stats, strict=True)
+                for name, part_stats in zip(summaries, stats, strict=True)
                 if part_stats.size_bytes
             }
             if not page.truncated:
@@ -302,7 +302,7 @@ class Containers:
 
     # -- Deletion ---------------------------------------------------------------------------------
 
-    async def delete(self, account: str, container: str, promise: Promise) -> Handle | None:
+    async def delete(self, account: str, container: str, record_intent: Promise) -> Handle | None:
         """Delete an empty container.
 
         Return its last handle if the callback reported data left to purge, otherwise None.
@@ -312,7 +312,7 @@ class Containers:
             try:
                 if await self._occupied(handle, handle.record.stage):
                     raise Conflict("ContainerNotEmpty", f"container {container!r} is not empty")
-                left = await self._delete_fenced(account, container, handle, promise)
+                to_purge = await self._delete_fenced(account, container, handle, record_intent)
             except Stale as stale:
                 await self._repair(account, container, stale.stage)
                 continue
@@ -322,11 +322,11 @@ class Containers:
             except _Changed:
                 continue
             self.evict(account, container)
-            return left
+            return to_purge
         raise Unavailable("Contended", "the container is being modified concurrently; try again")
 
     async def _delete_fenced(
-        self, account: str, container: str, handle: Handle, promise: Promise
+        self, account: str, container: str, handle: Handle, record_intent: Promise
     ) -> Handle | None:
         stage = handle.record.stage + 1
         for space in SPACES:
@@ -336,7 +336,7 @@ class Containers:
             raise Conflict("ContainerNotEmpty", f"container {container!r} is not empty")
 
         fenced = handle._replace(record=msgspec.structs.replace(handle.record, stage=stage))
-        left = await promise(account, container, fenced, self._env.wall_us())
+        needs_purge = await record_intent(account, container, fenced, self._env.wall_us())
 
         def bury(current: Stored) -> NewRecord:
             if current.ballot != handle.version:
@@ -344,7 +344,7 @@ class Containers:
             return NewRecord(envelope.NIL)
 
         await self._registers.mutate(self._register(account, container), bury)
-        return fenced if left else None
+        return fenced if needs_purge else None
 
     async def _occupied(self, handle: Handle, stage: int) -> bool:
         objects, query = handle.range_id(OBJECTS), ListQuery(limit=1)

@@ -210,15 +210,15 @@ class Succession(ABC):
         Raises:
             `LongVersion`: Its overflow record has not been written yet.
         """
-        alone = versions.without_history(before)
-        if alone.overflow or alone.is_marker:
+        version = versions.without_history(before)
+        if version.overflow or version.is_marker:
             return before
-        packed = names.encode_object(alone)
+        packed = names.encode_object(version)
         has_many = before.versions is not None and before.versions.older_count >= versions.MANY
         if len(packed) <= (self._long_bytes // 8 if has_many else self._long_bytes):
             return before
         if packed not in self.overflow_names:
-            raise LongVersion(alone)
+            raise LongVersion(version)
         return versions.strip_overflow(before, self.overflow_names[packed])
 
     def _without(
@@ -243,8 +243,8 @@ class Succession(ABC):
             name = remaining[0].overflow
             if name not in self.fetched:
                 raise OverflowNeeded(name)
-            rest, stamp = self.fetched[name]
-            newest = versions.merge_overflow(remaining[0], rest)
+            overflow, stamp = self.fetched[name]
+            newest = versions.merge_overflow(remaining[0], overflow)
             version_info = replace(newest.versions or Versions(NULL), overflow="")
             remaining = [
                 replace(newest, versions=version_info, shared=True, borrowed=False),

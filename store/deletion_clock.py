@@ -41,14 +41,14 @@ class CertainTime:
         Raises:
             Unavailable: The stored time cannot be read.
         """
-        wall_us, steady_s = self._env.wall_us(), asyncio.get_running_loop().time()
+        wall_us, monotonic_s = self._env.wall_us(), asyncio.get_running_loop().time()
         if self._clock is None:
             self._stored_us = _stored_time_us(await self._registers.read(TIME_REGISTER))
-            self._least_us = self._stored_us - int(steady_s * SECOND_US)
+            self._least_us = self._stored_us - int(monotonic_s * SECOND_US)
             is_near = not self._stored_us or wall_us - self._stored_us < LASTING_S * SECOND_US
-            self._clock = JumpSafeClock(wall_us if is_near else self._stored_us, steady_s)
-        now_us = self._clock.read_us(wall_us, steady_s)
-        self._least_us = max(self._least_us, now_us - int(steady_s * SECOND_US))
+            self._clock = JumpSafeClock(wall_us if is_near else self._stored_us, monotonic_s)
+        now_us = self._clock.read_us(wall_us, monotonic_s)
+        self._least_us = max(self._least_us, now_us - int(monotonic_s * SECOND_US))
         if now_us - self._stored_us >= STORE_EVERY_US:
             await self._store_time(now_us)
         return now_us

@@ -23,18 +23,18 @@ from store.record import Extent
 WHOLE_PIECE = 1 << 40  # A length larger than any piece.
 
 
-def preference_key(slowness: DeviceHealth, target: Target) -> tuple[bool, bool]:
+def preference_key(health: DeviceHealth, target: Target) -> tuple[bool, bool]:
     """Return a sort key that puts connected devices first, then responsive ones."""
     now_s = asyncio.get_running_loop().time()
-    return not target.bulk.up, slowness.slow(target.device, now_s)
+    return not target.bulk.up, health.slow(target.device, now_s)
 
 
 class CodedReader:
     """Reader for stripes of erasure-coded policies."""
 
-    def __init__(self, cluster: Cluster, slowness: DeviceHealth) -> None:
+    def __init__(self, cluster: Cluster, health: DeviceHealth) -> None:
         self._cluster = cluster
-        self._slowness = slowness
+        self._slowness = health
 
     async def read(
         self, policy: Policy, extent: Extent, start: int, length: int
@@ -73,8 +73,8 @@ class CodedReader:
         for number in numbers:
             low = max(start, number * share) - number * share
             high = min(start + length, (number + 1) * share) - number * share
-            work = self._part(primaries[number], extent.blob, number, skip + low, high - low)
-            reads.append(asyncio.get_running_loop().create_task(work))
+            read = self._part(primaries[number], extent.blob, number, skip + low, high - low)
+            reads.append(asyncio.get_running_loop().create_task(read))
         try:
             done, late = await asyncio.wait(reads, timeout=hedge_of(self._cluster))
         finally:
@@ -112,18 +112,18 @@ class CodedReader:
             Corrupt: Too few fragments verify.
             Unavailable: Too few devices respond.
         """
-        gathering = _Gathering(self._cluster, self._slowness, policy, extent.blob)
-        return await gathering.run(last)
+        fetch = _Gathering(self._cluster, self._slowness, policy, extent.blob)
+        return await fetch.run(last)
 
 
 class _Gathering:
     """State of fetching one stripe's fragments."""
 
     def __init__(
-        self, cluster: Cluster, slowness: DeviceHealth, policy: Policy, blob: bytes
+        self, cluster: Cluster, health: DeviceHealth, policy: Policy, blob: bytes
     ) -> None:
         self._cluster = cluster
-        self._slowness = slowness
+        self._slowness = health
         self._hedge_s = hedge_of(cluster)
         self._policy = policy
         self._blob = blob
@@ -135,10 +135,10 @@ class _Gathering:
         self._is_corrupt = False
 
     async def run(self, last: Container[int]) -> dict[int, bytes]:
-        homes = self._primaries
+        primaries = self._primaries
         numbers = sorted(
             range(self._policy.width),
-            key=lambda n: (n in last, *preference_key(self._slowness, homes[n]), n),
+            key=lambda n: (n in last, *preference_key(self._slowness, primaries[n]), n),
         )
         try:
             await self._collect(iter(numbers), home=True)
@@ -181,8 +181,8 @@ class _Gathering:
 
     def _request_fragments(self, numbers: Iterator[int], *, home: bool) -> None:
         for number in numbers:
-            work = self._fragment(number, home=home)
-            self._requests[asyncio.get_running_loop().create_task(work)] = number
+            read = self._fragment(number, home=home)
+            self._requests[asyncio.get_running_loop().create_task(read)] = number
 
     def _record_result(self, number: int, task: asyncio.Task[bytes]) -> None:
         error = task.exception()

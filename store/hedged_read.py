@@ -32,12 +32,12 @@ class HedgedRead:
         self,
         candidates: Iterator[Target],
         head: bytes,
-        slowness: DeviceHealth,
+        health: DeviceHealth,
         hedge_s: float = HEDGE_S,
     ) -> None:
         self._candidates = candidates
         self._head = head
-        self._slowness = slowness
+        self._slowness = health
         self._hedge_s = hedge_s
         self._loop = asyncio.get_running_loop()
         # None means that no replica is valid. A stored exception would keep its frames and their
@@ -50,7 +50,7 @@ class HedgedRead:
 
     async def run(self) -> Frame:
         """Return the first response that verifies."""
-        limit = self._loop.call_later(READ_TIMEOUT_S, self._expire)
+        timeout = self._loop.call_later(READ_TIMEOUT_S, self._expire)
         self._try_next()
         try:
             frame = await self._future
@@ -58,7 +58,7 @@ class HedgedRead:
                 raise no_copy(is_corrupt=self._corrupt)
             return frame
         finally:
-            limit.cancel()
+            timeout.cancel()
             if self._timer is not None:
                 self._timer.cancel()
             for target, number in self._calls:

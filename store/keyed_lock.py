@@ -60,8 +60,8 @@ class KeyGuard:
 
     __slots__ = ("_key", "_lock", "_timeout_s")
 
-    def __init__(self, gate: KeyedLock, key: Hashable, timeout_s: float) -> None:
-        self._lock = gate
+    def __init__(self, lock: KeyedLock, key: Hashable, timeout_s: float) -> None:
+        self._lock = lock
         self._key = key
         self._timeout_s = timeout_s
 

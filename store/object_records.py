@@ -103,12 +103,12 @@ class ObjectRecords:
             if not name:
                 return stored_object
             try:
-                rest = await self.get_object(overflow_name_of(where, name))
+                overflow = await self.get_object(overflow_name_of(where, name))
             except NotFound:  # The version has since been deleted or become the newest.
                 missed = note_missing_overflow(name, missed)
                 continue
             return stored_object._replace(
-                record=versions.merge_overflow(stored_object.record, rest.record)
+                record=versions.merge_overflow(stored_object.record, overflow.record)
             )
 
     def _current_version(self, where: ObjectName, stored: Stored) -> StoredObject:
@@ -164,20 +164,20 @@ class ObjectRecords:
         return await self._containers.at_stage(where.account, where.container, use)
 
     async def commit(
-        self, where: ObjectName, decision: Decision, *, series: str = "", request_id: bytes = b""
+        self, where: ObjectName, mutation: Decision, *, series: str = "", request_id: bytes = b""
     ) -> StoredObject:
         """Commit the record as the current version of `where` in one register mutation."""
-        outcome = await self.supersede(where, decision, series=series, request_id=request_id)
+        outcome = await self.supersede(where, mutation, series=series, request_id=request_id)
         if request_id and outcome.new is None:
             raise Conflict("AlreadyDone", "this request already took effect")
-        return self.finish_commit(where, decision, outcome)
+        return self.finish_commit(where, mutation, outcome)
 
     def finish_commit(
-        self, where: ObjectName, decision: Decision, outcome: Mutated
+        self, where: ObjectName, mutation: Decision, outcome: Mutated
     ) -> StoredObject:
         """Queue the replaced version's blobs for deletion, and return the new object."""
-        self._reaper.replaced(outcome, decision.new_record)
-        return StoredObject(where, decision.new_record, decision.body.inline, outcome.ballot)
+        self._reaper.replaced(outcome, mutation.new_record)
+        return StoredObject(where, mutation.new_record, mutation.body.inline, outcome.ballot)
 
     async def supersede(
         self,
@@ -238,8 +238,8 @@ class ObjectRecords:
         overflow = msgspec.structs.replace(record, part_of=where, borrowed=True, expires_s=0)
         entry = names.object_entry(overflow, b"", stamp=stamp)
         # This mutation will have finished by then.
-        look_s = self._env.wall_us() // 1_000_000 + names.PART_CHECK_S
-        entry = entry._replace(expires_s=look_s)
+        check_s = self._env.wall_us() // 1_000_000 + names.PART_CHECK_S
+        entry = entry._replace(expires_s=check_s)
         await self.mutate(overflow_name_of(where, name), lambda _: entry)
         decide.overflow_names[names.encode_object(record)] = name
 
@@ -274,26 +274,26 @@ class ObjectRecords:
         self, where: ObjectName, decide: Succession, outcome: Mutated | None
     ) -> None:
         new_record = decide.new_record if outcome is not None else None
-        left = versions.history(new_record)
-        live_overflow_names = {version.overflow for version in left}
+        remaining = versions.history(new_record)
+        live_overflow_names = {version.overflow for version in remaining}
         for packed, name in decide.overflow_names.items():
             overflow_name = overflow_name_of(where, name)
             if name in live_overflow_names:
-                left.append(names.decode_object(packed))
+                remaining.append(names.decode_object(packed))
                 # Borrowed blobs are still referenced by other records.
-                if not left[-1].borrowed:
+                if not remaining[-1].borrowed:
                     await self.own_blobs(await self.get_object(overflow_name))
             else:
                 await self.mutate(overflow_name, lambda _: NewRecord(envelope.NIL))
-        self._drop_moved(decide, left)
+        self._drop_moved(decide, remaining)
         if outcome is None or outcome.new is None or not outcome.before.exists:
             return
         old = names.decode_object(outcome.before.record)
         for name in versions.unused_overflow_names(old, new_record) - {""}:
-            gone = await self.mutate(
+            deletion = await self.mutate(
                 overflow_name_of(where, name), lambda _: NewRecord(envelope.NIL)
             )
-            self._reaper.replaced(gone)
+            self._reaper.replaced(deletion)
 
     def _drop_moved(self, decide: Succession, live_versions: Iterable[ObjectRecord]) -> None:
         """Drop the blobs written for versions that have since changed or been deleted."""
@@ -304,7 +304,7 @@ class ObjectRecords:
         )
 
     def send_next(
-        self, where: ObjectName, decision: Decision, series: str, stored: Callable[[], None] | None
+        self, where: ObjectName, mutation: Decision, series: str, stored: Callable[[], None] | None
     ) -> Coroutine[Any, Any, StoredObject] | None:
         """Start writing the next small object of a series.
 
@@ -314,12 +314,12 @@ class ObjectRecords:
         if handle is None or versioning_of(handle, where):
             return None
         register = register_of(handle, where)
-        sent = self._registers.send_next(register, decision, series.encode(), stored)
+        sent = self._registers.send_next(register, mutation, series.encode(), stored)
         if sent is None:
             return None
 
         async def settle() -> StoredObject:
-            return self.finish_commit(where, decision, await self._registers.wait_stored(sent))
+            return self.finish_commit(where, mutation, await self._registers.wait_stored(sent))
 
         return settle()
 
@@ -383,10 +383,10 @@ class ObjectRecords:
 
         async def mark_shared(source: StoredObject) -> None:
             def decide(current: Stored) -> NewRecord | None:
-                newest, now = _version_with_same_manifest(current, source.record)
-                if now is None:
+                newest, version = _version_with_same_manifest(current, source.record)
+                if version is None:
                     raise source_changed()
-                return None if now.shared else _with_flags(current, newest, now, shared=True)
+                return None if version.shared else _with_flags(current, newest, version, shared=True)
 
             aside = source.record.overflow
             await self.mutate(
@@ -405,10 +405,10 @@ class ObjectRecords:
     async def own_blobs(self, stored_object: StoredObject) -> None:
 
         def decide(current: Stored) -> NewRecord | None:
-            newest, now = _version_with_same_manifest(current, stored_object.record)
-            if now is None or not now.borrowed:
+            newest, version = _version_with_same_manifest(current, stored_object.record)
+            if version is None or not version.borrowed:
                 return None
-            return _with_flags(current, newest, now, borrowed=False)
+            return _with_flags(current, newest, version, borrowed=False)
 
         if stored_object.record.borrowed:
             await self.mutate(stored_object.where, decide)

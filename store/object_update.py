@@ -50,7 +50,7 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
     `container` holds the attributes of the object's container.
     """
     now_us = env.wall_us()
-    certain_us: int | None = None
+    confirmed_us: int | None = None
     fetched: dict[str, ObjectRecord] = {}
     result: list[tuple[ObjectRecord, bytes]] = []
 
@@ -63,16 +63,16 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
             old = versions.merge_overflow(old, rest)
         draft = change(old)
         if unless_locked:
-            _check_unlocked(old, now_us, certain_us)
+            _check_unlocked(old, now_us, confirmed_us)
         object_lock.check_self_contained(container, old.attributes, draft.attributes)
         object_lock.check_change(old.attributes, draft.attributes, now_us, bypass=bypass_lock)
         if object_lock.UNTIL in old.attributes and object_lock.lock_attributes(
             old.attributes
         ) != object_lock.lock_attributes(draft.attributes):
-            if certain_us is None:
+            if confirmed_us is None:
                 raise TimeNeeded
             object_lock.check_change(
-                old.attributes, draft.attributes, certain_us, bypass=bypass_lock
+                old.attributes, draft.attributes, confirmed_us, bypass=bypass_lock
             )
         new = msgspec.structs.replace(
             old,
@@ -111,7 +111,7 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
         try:
             outcome = await records.mutate(where, decide, needs_inline=True)
         except TimeNeeded:
-            certain_us = await records.lock_time_us()
+            confirmed_us = await records.lock_time_us()
             continue
         except OverflowNeeded as aside:
             try:
@@ -124,10 +124,10 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
         return StoredObject(where, record, inline, outcome.ballot)
 
 
-def _check_unlocked(version: ObjectRecord, now_us: int, certain_us: int | None) -> None:
+def _check_unlocked(version: ObjectRecord, now_us: int, confirmed_us: int | None) -> None:
     """Raise Refused("ObjectLocked") for a locked version, or TimeNeeded to confirm the clock."""
     object_lock.check_removal(version.attributes, now_us, bypass=False)
     if object_lock.UNTIL in version.attributes:
-        if certain_us is None:
+        if confirmed_us is None:
             raise TimeNeeded
-        object_lock.check_removal(version.attributes, certain_us, bypass=False)
+        object_lock.check_removal(version.attributes, confirmed_us, bypass=False)

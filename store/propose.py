@@ -111,7 +111,7 @@ def evaluate_replies(
     best: wire.ReplicaState | None = None
     body: bytes | memoryview = b""
     complete = False
-    same: list[int] = []
+    holders: list[int] = []
     floor, generation = b"", 0
     for position, frame in replies.items():
         if frame.status != wire.OK:
@@ -119,14 +119,14 @@ def evaluate_replies(
         state = wire.decode_replica_state(frame.head)
         floor = max(floor, state.floor)
         if best is None or state.ballot > best.ballot:
-            best, body, complete, same, generation = state, b"", False, [], 0
+            best, body, complete, holders, generation = state, b"", False, [], 0
         if state.ballot == best.ballot:
-            same.append(position)
+            holders.append(position)
             generation = max(generation, state.generation)
             if not complete and _carries(frame, state, wants.get(position, wire.WANT_BALLOT)):
                 body, complete = frame.body, True
     assert best is not None
-    return QuorumValue(best, body, majority.of(same), complete, floor, generation)
+    return QuorumValue(best, body, majority.of(holders), complete, floor, generation)
 
 
 def older_copies(replies: Mapping[int, Frame]) -> tuple[list[int], bytes]:
@@ -150,9 +150,9 @@ def _carries(frame: Frame, state: wire.ReplicaState, want: int) -> bool:
     """Return True if the response has all requested data and passes verification."""
     if state.ballot == ZERO:
         return True
-    front = state.summary_bytes + state.meta_bytes
-    total = front + state.inline_bytes
-    if want == wire.WANT_BALLOT or len(frame.body) not in {front, total}:
+    prefix_bytes = state.summary_bytes + state.meta_bytes
+    total = prefix_bytes + state.inline_bytes
+    if want == wire.WANT_BALLOT or len(frame.body) not in {prefix_bytes, total}:
         return False
     return len(frame.body) < total or wire.digest_of(frame.body) == state.digest
 
@@ -172,8 +172,8 @@ class ReadEvaluator:
         """Return True once a majority holds the highest record and its body is here."""
         if not self._majority.granted(replies) or misplaced(replies):
             return False
-        judged = self.evaluate(replies)
-        return isinstance(judged, QuorumValue) and judged.confirmed and judged.complete
+        result = self.evaluate(replies)
+        return isinstance(result, QuorumValue) and result.confirmed and result.complete
 
     def evaluate(self, replies: Mapping[int, Frame]) -> QuorumValue | Blocked | Fenced:
         """Evaluate the responses so far. Raise Moved if the range has moved."""

@@ -60,16 +60,16 @@ class Purge:
                 break
         else:
             return False
-        about = {
+        attributes = {
             "account": account,
             "container": container,
             "incarnation": record.incarnation.hex(),
             "stage": str(record.stage),
         }
         expires_s = now_us // 1_000_000 + RESUME_AFTER_S
-        note = names.object_entry(ObjectRecord(now_us, 0, "", "", about, (), 0, expires_s), b"")
+        purge_record = names.object_entry(ObjectRecord(now_us, 0, "", "", attributes, (), 0, expires_s), b"")
         try:
-            await self._registers.mutate(_purge_register(record.incarnation), lambda _: note)
+            await self._registers.mutate(_purge_register(record.incarnation), lambda _: purge_record)
         except Full:  # A deletion frees space, so it proceeds without the purge record.
             log.info("devices are full; deleting a container without a purge record")
         return True
@@ -92,10 +92,10 @@ class Purge:
         stored = await self._registers.read(Register(DELETED_RANGE, name, 0))
         if not stored.exists:
             return
-        about = names.decode_object(stored.record).attributes
-        incarnation = bytes.fromhex(about["incarnation"])
+        attributes = names.decode_object(stored.record).attributes
+        incarnation = bytes.fromhex(attributes["incarnation"])
         try:
-            current = await self._containers.read(about["account"], about["container"])
+            current = await self._containers.read(attributes["account"], attributes["container"])
         except NotFound:
             current = None
         if current is not None and current.record.incarnation == incarnation:
@@ -106,7 +106,7 @@ class Purge:
                 lambda now: NewRecord(envelope.NIL) if now.ballot == stored.ballot else None,
             )
         else:
-            await self._finish(incarnation, int(about["stage"]))
+            await self._finish(incarnation, int(attributes["stage"]))
 
     async def check_part(self, part: Register, now_us: int) -> bool:
         """Remove an orphaned part, or schedule its next check.
@@ -120,10 +120,10 @@ class Purge:
         if not await self._owns_part(owner, part):
             await self._remove(part)
             return True
-        again_s = now_us // 1_000_000 + names.PART_CHECK_S
+        next_check_s = now_us // 1_000_000 + names.PART_CHECK_S
 
-        def put_off(now: Stored) -> NewRecord | None:
-            return same(now)._replace(expires_s=again_s) if now.exists else None
+        def put_off(current: Stored) -> NewRecord | None:
+            return same(current)._replace(expires_s=next_check_s) if current.exists else None
 
         await self._registers.mutate(part, put_off, needs_inline=True)
         return True
@@ -169,7 +169,7 @@ class Purge:
 
     async def _remove(self, register: Register) -> None:
         outcome = await self._registers.mutate(
-            register, lambda now: NewRecord(envelope.NIL) if now.exists else None
+            register, lambda current: NewRecord(envelope.NIL) if current.exists else None
         )
         self._reaper.replaced(outcome)
 

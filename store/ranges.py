@@ -210,8 +210,8 @@ class Ranges:
         """
         targets, majority, _ = self._cluster.index_replicas(call.range_id)
         head = wire.encode(call)
-        work = Round(targets, wire.LIST, lambda _: head, enough=_never, usable=majority.granted)
-        replies = await work.run(timeout_s=LIST_TIMEOUT_S, refused_wait_s=MERGE_WAIT_S)
+        list_round = Round(targets, wire.LIST, lambda _: head, enough=_never, usable=majority.granted)
+        replies = await list_round.run(timeout_s=LIST_TIMEOUT_S, refused_wait_s=MERGE_WAIT_S)
         raise_if_stale(replies)
         if majority.granted(replies):
             return decoded_pages(replies, summary), majority
@@ -252,19 +252,19 @@ class Ranges:
                 agreed = self._agreed(range_id, by_device)
                 if agreed is not None:
                     totals[range_id] = agreed
-            left = {
+            disputed = {
                 range_id: by_device
                 for range_id, by_device in rows.items()
                 if range_id not in totals
             }
-            most = max(
-                (row.count for by_device in left.values() for row in by_device.values()), default=0
+            largest_count = max(
+                (row.count for by_device in disputed.values() for row in by_device.values()), default=0
             )
-            if most <= MERGE_ROWS or pause_s > AGREE_S_MAX:
+            if largest_count <= MERGE_ROWS or pause_s > AGREE_S_MAX:
                 break
             await asyncio.sleep(pause_s * (0.5 + self._cluster.env.random()))
             pause_s *= 2
-        for range_id in left:
+        for range_id in disputed:
             totals[range_id] = await self._count(range_id, stages[range_id])
         return [totals[range_id] for range_id, _ in ranges]
 
@@ -394,14 +394,14 @@ class _Merge(Generic[S]):
             pages, majority = await self._ranges.pages_to_merge(chunk, self._summary)
             merged, ended = self._merge(pages)
             yield await self._resolve_all(merged, pages, majority)
-            jump = self._take_jump()
-            if jump is None and ended:
+            skip_to = self._take_jump()
+            if skip_to is None and ended:
                 return
-            marker = jump or merged[-1].name.encode()
+            marker = skip_to or merged[-1].name.encode()
 
     def _take_jump(self) -> bytes | None:
-        jump, self._jump = self._jump, None
-        return jump
+        skip_to, self._jump = self._jump, None
+        return skip_to
 
     def _merge(self, pages: Mapping[int, wire.Page[S]]) -> tuple[list[wire.Row[S]], bool]:
         """Merge rows by highest ballot, up to the earliest end of a truncated page."""
@@ -436,7 +436,7 @@ class _Merge(Generic[S]):
         for position, page in pages.items():
             for row in page.rows:
                 holders.setdefault((row.name, row.ballot), []).append(position)
-        gate = asyncio.Semaphore(RESOLVE_CONCURRENCY)
+        semaphore = asyncio.Semaphore(RESOLVE_CONCURRENCY)
 
         async def state(row: wire.Row[S]) -> ListedRow[S] | None:
             lost = self._lost.get(row.name)
@@ -446,7 +446,7 @@ class _Merge(Generic[S]):
                     if row.flags & self._call.visible_flags
                     else None
                 )
-            async with gate:
+            async with semaphore:
                 return await self._ranges.resolve(self._call, lost or row, self._summary)
 
         states = await asyncio.gather(*(state(row) for row in rows))

@@ -101,14 +101,14 @@ class Readers:
         registers: Registers,
         ranges: Ranges,
         delay_s: float,
-        room: Capacity | None = None,
+        capacity: Capacity | None = None,
     ) -> None:
         self._env = env
         self._blobs = blobs
         self._registers = registers
         self._ranges = ranges
         self._delay_s = delay_s
-        self._capacity = room
+        self._capacity = capacity
         # Polls free space while any read is open.
         self._watching: asyncio.Task[None] | None = None
         self._open: dict[Reading, None] = {}
@@ -147,19 +147,19 @@ class Readers:
         if long:
             self._begin(self._write, long)
 
-    async def _watch(self, room: Capacity) -> None:
+    async def _watch(self, capacity: Capacity) -> None:
         """Write leases for all open reads whenever space is low."""
         try:
             await asyncio.sleep(CACHE_S)
             while self._open:
-                if await room.low_s() is not None:
+                if await capacity.low_s() is not None:
                     await self._write([reading for reading in self._open if not reading.has_lease])
                 await asyncio.sleep(CACHE_S)
         finally:
             self._watching = None
 
-    def _begin(self, work: Callable[[T], Coroutine[Any, Any, None]], about: T) -> None:
-        task = asyncio.get_running_loop().create_task(work(about))
+    def _begin(self, function: Callable[[T], Coroutine[Any, Any, None]], argument: T) -> None:
+        task = asyncio.get_running_loop().create_task(function(argument))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -167,9 +167,9 @@ class Readers:
         await each(readings, self._write_lease, at_once=CONCURRENCY)
 
     async def _write_lease(self, reading: Reading) -> None:
-        word = self._env.random_bytes(8).hex()
+        token = self._env.random_bytes(8).hex()
         record = ObjectRecord(
-            self._env.wall_us(), 0, word, "", {}, reading.manifest, 0, shared=True
+            self._env.wall_us(), 0, token, "", {}, reading.manifest, 0, shared=True
         )
         if reading.register is None:
             name = reading.manifest[0].blob + self._env.random_bytes(8)
@@ -191,14 +191,14 @@ class Readers:
         if reading.ended:
             await self._remove(reading.register)
 
-    async def _remove(self, note: Register) -> None:
+    async def _remove(self, lease: Register) -> None:
         """Delete a lease. If that fails, the reaper later detects it as dead."""
 
         def bury(current: Stored) -> NewRecord | None:
             return NewRecord(envelope.NIL) if current.exists else None
 
         try:
-            await self._registers.mutate(note, bury)
+            await self._registers.mutate(lease, bury)
         except RingstackError as error:
             log.info("could not delete a reader lease: %s", error.message)
 
@@ -211,19 +211,19 @@ class Readers:
             Unavailable: The leases cannot be listed.
         """
         now_s = asyncio.get_running_loop().time()
-        words: dict[str, tuple[str, float]] = {}
+        tokens: dict[str, tuple[str, float]] = {}
         query, truncated = ListQuery(limit=LISTING_LIMIT_MAX), True
         while truncated:
             page = await self._ranges.page(READING_RANGE, 0, query, Summary)
             for row in page.rows:
-                word = "" if row.summary is None else row.summary.etag
+                token = "" if row.summary is None else row.summary.etag
                 previous = self._lease_tokens.get(row.name, ("", now_s))
-                words[row.name] = previous if previous[0] == word else (word, now_s)
+                tokens[row.name] = previous if previous[0] == token else (token, now_s)
             truncated = page.truncated
             query = query._replace(marker=page.rows[-1].name if page.rows else "")
-        dead = [name for name, (_, since_s) in words.items() if since_s <= now_s - self._delay_s]
+        dead = [name for name, (_, since_s) in tokens.items() if since_s <= now_s - self._delay_s]
         for name in dead:
-            del words[name]
+            del tokens[name]
             self._begin(self._remove, Register(READING_RANGE, name.encode(), 0))
-        self._lease_tokens = words
-        return {bytes.fromhex(name[:ID_DIGITS]) for name in words}
+        self._lease_tokens = tokens
+        return {bytes.fromhex(name[:ID_DIGITS]) for name in tokens}

@@ -67,14 +67,14 @@ class Reaper:
         registers: Registers,
         delay_s: float = DELAY_S,
         being_read: Callable[[], Awaitable[Collection[bytes]]] = _no_readers,
-        room: Capacity | None = None,
+        capacity: Capacity | None = None,
     ) -> None:
         self._env = env
         self._blobs = blobs
         self._registers = registers
         self._delay_s = delay_s
         self._being_read = being_read
-        self._capacity = room
+        self._capacity = capacity
         # Polls free space while blobs are queued.
         self._watching: asyncio.Task[None] | None = None
         self._early_s = 0.0  # Seconds by which the delay is currently shortened.

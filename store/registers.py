@@ -111,10 +111,10 @@ class Registers:
                     return stored_of(value, envelope_of(value))
                 return (await self.mutate(register, _keep_current, needs_inline=inline)).before
             waited = loop.time() - start
-            hopeless = value.lost and (
+            give_up = value.lost and (
                 waited > NO_MAJORITY_S or self._majority_unreachable(register)
             )
-            if hopeless or waited > limits.READ_DEADLINE_S:
+            if give_up or waited > limits.READ_DEADLINE_S:
                 raise Unavailable("NoMajority", "no majority of the index replicas is responding")
             await self._pause(tries)
             tries += 1
@@ -123,8 +123,8 @@ class Registers:
         """Return True if no majority has been reachable for at least NO_MAJORITY_S."""
         targets, majority, _ = self._cluster.index_replicas(register.range_id)
         since_s = asyncio.get_running_loop().time() - NO_MAJORITY_S
-        gone = [target.link.gone_since_s for target in targets]
-        return not majority.of([n for n, s in enumerate(gone) if s is None or s > since_s])
+        down_since = [target.link.gone_since_s for target in targets]
+        return not majority.of([n for n, s in enumerate(down_since) if s is None or s > since_s])
 
     async def _follow(self, moved: Moved) -> Blocked:
         """Wait for the ring in which the range moved, so that the round can be retried."""
@@ -143,12 +143,12 @@ class Registers:
             want: wire.encode(wire.Read(range_id, name, stage, want, config))
             for want in set(wants.values())
         }
-        judge = propose.ReadEvaluator(majority, wants)
+        evaluator = propose.ReadEvaluator(majority, wants)
         replies = await Round(
             targets,
             wire.READ,
             lambda position: heads[wants[position]],
-            enough=judge.is_decided,
+            enough=evaluator.is_decided,
             usable=majority.granted,
         ).run(
             first=first,
@@ -156,12 +156,12 @@ class Registers:
             timeout_s=ROUND_TIMEOUT_S,
             refused_wait_s=HEDGE_S,
         )
-        judged = judge.evaluate(replies)
-        if isinstance(judged, Fenced):
-            raise Stale(judged.stage)
-        if isinstance(judged, QuorumValue):
-            self._cluster.observe_generation(judged.generation)
-        return judged
+        result = evaluator.evaluate(replies)
+        if isinstance(result, Fenced):
+            raise Stale(result.stage)
+        if isinstance(result, QuorumValue):
+            self._cluster.observe_generation(result.generation)
+        return result
 
     # -- Mutating ---------------------------------------------------------------------------------
 
@@ -249,15 +249,15 @@ class Registers:
         body = b"".join((new.summary, envelopes.seal(child), new.inline))
         check_size(new, body)
         head = accept_head(register, value.generation, ballot, new=new, body=body, lone=True)
-        work = self._begin_store(replicas, wire.ACCEPT, head, body, lone=True, stored=stored)
+        accept_round = self._begin_store(replicas, wire.ACCEPT, head, body, lone=True, stored=stored)
         self._cluster.env.yield_cpu()
-        return Sent(register, decide, ballot, new, work)
+        return Sent(register, decide, ballot, new, accept_round)
 
     async def wait_stored(self, sent: Sent) -> Mutated:
         """Wait until a sent name is stored, falling back to `mutate` logic on conflict."""
-        register, decide, ballot, new, work = sent
+        register, decide, ballot, new, accept_round = sent
         with contextlib.suppress(Moved):
-            if await self._end_store(work) is None:
+            if await self._end_store(accept_round) is None:
                 return Mutated(ABSENT, ballot, new)
         self._series.pop(register.range_id, None)
         return await self._serialized(register, decide, _Attempt(wire.WANT_META, ballot, sent=True))
@@ -327,7 +327,7 @@ class Registers:
         parent = envelope_of(value)
         current = stored_of(value, parent)
         done = self._already_applied(parent, attempt)
-        new, refusal = (None, None) if done else _decided(decide, current)
+        new, rejection = (None, None) if done else _decided(decide, current)
         request_id, body = attempt.request_id or ballot, b""
         if new is not None:
             child = envelopes.descend(parent, request_id, new.record)
@@ -336,15 +336,15 @@ class Registers:
                 check_size(new, body)
             # An accept from an earlier attempt may already be in flight.
             except Refused as too_large:
-                new, refusal = None, too_large
+                new, rejection = None, too_large
         if new is None:
             try:
                 return await self._result_from_current(
-                    replicas, register, ballot, value, attempt, refusal
+                    replicas, register, ballot, value, attempt, rejection
                 )
             finally:
                 # Break the cycle between the exception and this frame, which holds all data read.
-                del refusal
+                del rejection
         attempt.request_id, attempt.sent = request_id, True
         head = accept_head(register, value.generation, ballot, new=new, body=body)
         blocked = await self._store(replicas, wire.ACCEPT, head, body)
@@ -374,10 +374,10 @@ class Registers:
         replies = await Round(
             targets, wire.PREPARE_SERIES, lambda _: head, enough=majority.granted
         ).run(timeout_s=HEDGE_S)
-        judged = propose.evaluate_replies(replies, majority, {})
-        if isinstance(judged, QuorumValue):
-            self._cluster.observe_generation(judged.generation)
-            series.granted(ballot, judged, stage=stage, config=config)
+        result = propose.evaluate_replies(replies, majority, {})
+        if isinstance(result, QuorumValue):
+            self._cluster.observe_generation(result.generation)
+            series.granted(ballot, result, stage=stage, config=config)
         else:
             series.until_s = asyncio.get_running_loop().time() + SERIES_RETRY_S
 
@@ -401,7 +401,7 @@ class Registers:
         ballot: bytes,
         value: QuorumValue,
         attempt: _Attempt,
-        refusal: Refused | None,
+        rejection: Refused | None,
     ) -> Mutated | Blocked:
         """Return or raise based on the current record, re-accepting it if unconfirmed."""
         current = stored_of(value, envelope_of(value))
@@ -424,11 +424,11 @@ class Registers:
             if blocked is not None:
                 return blocked
             current = current._replace(ballot=ballot)
-        if refusal is not None:
+        if rejection is not None:
             try:
-                raise refusal
+                raise rejection
             finally:
-                del refusal
+                del rejection
         return Mutated(current, current.ballot, None, certain=not attempt.request_id)
 
     # -- Rounds -----------------------------------------------------------------------------------
@@ -447,14 +447,14 @@ class Registers:
             first=first, hedge_s=HEDGE_S, timeout_s=ROUND_TIMEOUT_S
         )
         wants = dict.fromkeys(range(len(targets)), attempt.want)
-        judged = propose.evaluate_replies(replies, majority, wants)
-        if isinstance(judged, Fenced):
-            raise _fenced_at(judged, attempt)
-        if isinstance(judged, QuorumValue):
-            self._cluster.observe_generation(judged.generation)
-            if judged.floor and self._has_older_copies(replicas, register, replies):
+        result = propose.evaluate_replies(replies, majority, wants)
+        if isinstance(result, Fenced):
+            raise _fenced_at(result, attempt)
+        if isinstance(result, QuorumValue):
+            self._cluster.observe_generation(result.generation)
+            if result.floor and self._has_older_copies(replicas, register, replies):
                 return Blocked(ZERO, 0, full=False)
-        return judged
+        return result
 
     @staticmethod
     def _has_older_copies(replicas: Replicas, register: Register, replies: Replies) -> bool:
@@ -519,8 +519,8 @@ class Registers:
         targets, majority, _ = replicas
         granted = _any_granted if "write-quorum-1" in self._broken else majority.granted
         first = preferred(targets, majority, 0) if lone else None
-        work = Round(targets, operation, lambda _: head, body=body, enough=granted)
-        work.begin(
+        accept_round = Round(targets, operation, lambda _: head, body=body, enough=granted)
+        accept_round.begin(
             first=first,
             hedge_s=HEDGE_S,
             timeout_s=ROUND_TIMEOUT_S,
@@ -528,26 +528,26 @@ class Registers:
             at_once=lone,
             then=stored,
         )
-        return work
+        return accept_round
 
     @staticmethod
-    async def _end_store(work: Round) -> Blocked | None:
+    async def _end_store(accept_round: Round) -> Blocked | None:
         """Finish an accept round; return None on a majority, otherwise the obstacle.
 
         Raises:
             Moved: The range has moved.
             UnknownOutcome: The accept was fenced or too late.
         """
-        replies = await work.end()
-        if work.enough(replies):
-            work.notify_rest()
+        replies = await accept_round.end()
+        if accept_round.enough(replies):
+            accept_round.notify_rest()
             return None
         propose.check_placed(replies)
         if any(frame.status == wire.LATE for frame in replies.values()):
             raise UnknownOutcome("TooLate", "the upload took so long that it may have been swept")
         if propose.fenced(replies) is not None:
             raise UnknownOutcome("Fenced", "the container changed while the write was under way")
-        return propose.blocked(replies, len(work.targets))
+        return propose.blocked(replies, len(accept_round.targets))
 
     async def _pause(self, tries: int) -> None:
         delay_s = RETRY_S[min(tries, len(RETRY_S) - 1)]
@@ -575,10 +575,10 @@ def _decided(decide: Decide, current: Stored) -> tuple[NewRecord | None, Refused
         return None, refusal
 
 
-def _fenced_at(judged: Fenced, attempt: _Attempt) -> Unavailable:
+def _fenced_at(result: Fenced, attempt: _Attempt) -> Unavailable:
     if attempt.sent:
         return UnknownOutcome("Fenced", "the container changed while the write was under way")
-    return Stale(judged.stage)
+    return Stale(result.stage)
 
 
 def _raise_unless_retryable(
@@ -591,6 +591,6 @@ def _raise_unless_retryable(
         if waited_s > limits.MUTATION_DEADLINE_S - ROUND_TIMEOUT_S:
             raise UnknownOutcome("UnknownOutcome", "the change may or may not take effect")
         return
-    hopeless = lost or (outcome.lost and waited_s > NO_MAJORITY_S)
-    if hopeless or waited_s > limits.MUTATION_DEADLINE_S:
+    give_up = lost or (outcome.lost and waited_s > NO_MAJORITY_S)
+    if give_up or waited_s > limits.MUTATION_DEADLINE_S:
         raise Unavailable("NoMajority", "no majority of the index replicas is responding")

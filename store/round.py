@@ -103,9 +103,9 @@ class Round:
         """
         self._then = then
         self._refused_wait_s = refused_wait_s
-        everyone = range(len(self.targets))
-        initial = list(everyone) if first is None else list(first)
-        self._uncontacted = [position for position in everyone if position not in initial]
+        positions = range(len(self.targets))
+        initial = list(positions) if first is None else list(first)
+        self._uncontacted = [position for position in positions if position not in initial]
         if self._uncontacted:
             self._rest_s = timeout_s - hedge_s
             self._timer = self._loop.call_later(hedge_s, self._tick)
@@ -163,8 +163,8 @@ class Round:
             mark_slow(target, now_s)
 
     def _send_to_rest(self) -> None:
-        unasked, self._uncontacted = self._uncontacted, []
-        for position in unasked:
+        uncontacted, self._uncontacted = self._uncontacted, []
+        for position in uncontacted:
             self._send(position)
 
     def _on_reply(self, position: int, frame: Frame) -> None:
@@ -176,8 +176,8 @@ class Round:
             if self._then is not None:
                 self._then()
             return
-        asked_all_answered = len(self.replies) + len(self._uncontacted) == len(self.targets)
-        if self._uncontacted and (frame.status != wire.OK or asked_all_answered):
+        all_responded = len(self.replies) + len(self._uncontacted) == len(self.targets)
+        if self._uncontacted and (frame.status != wire.OK or all_responded):
             self._send_to_rest()  # Their responses may arrive synchronously.
         if len(self.replies) == len(self.targets):
             self._finish()
@@ -208,20 +208,20 @@ class Round:
             self._future.set_result(None)
 
 
-def preferred(targets: Sequence[Target], majority: Majority, turn: int) -> list[int]:
+def preferred(targets: Sequence[Target], majority: Majority, rotation: int) -> list[int]:
     """Return the positions of a majority to contact first.
 
-    Connected replicas come first, starting at `turn` to spread load. Recently slow replicas come
+    Connected replicas come first, starting at `rotation` to spread load. Recently slow replicas come
     after the others.
     """
     total = len(targets)
-    order = [(turn + step) % total for step in range(total)]
+    order = [(rotation + step) % total for step in range(total)]
     if len(majority.sets) > 1:  # Prefer replicas that belong to both sets.
         order.sort(key=lambda position: not majority.shared(position))
     now_s = asyncio.get_running_loop().time()
-    reluctance = [_preference_key(target, now_s) for target in targets]
-    if any(reluctance):
-        order.sort(key=reluctance.__getitem__)
+    penalties = [_preference_key(target, now_s) for target in targets]
+    if any(penalties):
+        order.sort(key=penalties.__getitem__)
     chosen: list[int] = []
     for position in order:
         chosen.append(position)
@@ -256,7 +256,7 @@ async def call_each(
     `enough` only ends the wait for slow devices.
     """
     loop = asyncio.get_running_loop()
-    tasks = {loop.create_task(work): target for target, work in calls}
+    tasks = {loop.create_task(call): target for target, call in calls}
     until_s = loop.time() + timeout_s
     prompt = [task for task, target in tasks.items() if not is_slow(target, loop.time())]
     try:
@@ -266,8 +266,8 @@ async def call_each(
         for task in late:
             mark_slow(tasks[task], loop.time())
         while late and not enough() and loop.time() < until_s:
-            left_s = until_s - loop.time()
-            _, late = await asyncio.wait(late, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+            remaining_s = until_s - loop.time()
+            _, late = await asyncio.wait(late, timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED)
         for task in tasks.keys() - late:
             task.result()
     finally:

@@ -27,8 +27,8 @@ IDLE_S = 5.0
 class SharedBuffer:
     """One stripe in shared memory, valid until `end` is called."""
 
-    def __init__(self, loans: SharedBufferPool, memory: SharedMemory, put: wire.PutBlob) -> None:
-        self._pool = loans
+    def __init__(self, pool: SharedBufferPool, memory: SharedMemory, put: wire.PutBlob) -> None:
+        self._pool = pool
         self._memory = memory
         self.head = wire.encode(msgspec.structs.replace(put, memory=memory.handle))
         self._readers = 0

@@ -46,16 +46,16 @@ class _Touch:
 
     async def run(self) -> int:
         placement, policies = self._placement, self._placement.policies
-        homes = {
+        primaries = {
             extent.blob: placement.blob_targets(extent.blob, policies[extent.policy])
             for extent in self._extents
         }
-        await self._touch_all(homes, silent=1)
+        await self._touch_all(primaries, silent=1)
         missing = self._missing()
         if missing:
             anywhere: dict[bytes, tuple[Target, ...]] = {}
             for extent in missing:
-                silent = (t for t in homes[extent.blob] if t.device not in self._responded)
+                silent = (t for t in primaries[extent.blob] if t.device not in self._responded)
                 others = placement.blob_handoffs(extent.blob, policies[extent.policy])
                 anywhere[extent.blob] = (*silent, *others)
             await self._touch_all(anywhere)

@@ -58,22 +58,22 @@ def strip_overflow(record: ObjectRecord, name: str) -> ObjectRecord:
     return replace(record, attributes=short, versions=version_info, **cleared)
 
 
-def merge_overflow(version: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
+def merge_overflow(version: ObjectRecord, overflow: ObjectRecord) -> ObjectRecord:
     """Merge a version with its overflow record. Later changes take precedence."""
-    attributes = _long(rest) | version.attributes
+    attributes = _long(overflow) | version.attributes
     return replace(
         version,
         attributes={key: text for key, text in attributes.items() if text != REMOVED},
-        manifest=rest.manifest,
-        parts=rest.parts,
-        shared=rest.shared,
-        borrowed=rest.borrowed,
+        manifest=overflow.manifest,
+        parts=overflow.parts,
+        shared=overflow.shared,
+        borrowed=overflow.borrowed,
     )
 
 
-def restrip_overflow(changed: ObjectRecord, rest: ObjectRecord) -> ObjectRecord:
+def restrip_overflow(changed: ObjectRecord, overflow: ObjectRecord) -> ObjectRecord:
     """Strip a changed full version again, so that merging its overflow record restores it."""
-    long = _long(rest)
+    long = _long(overflow)
     overrides = {key: text for key, text in changed.attributes.items() if long.get(key) != text}
     removed = dict.fromkeys(long.keys() - changed.attributes.keys(), REMOVED)
     cleared = {"manifest": (), "parts": (), "shared": False, "borrowed": False}
@@ -148,24 +148,24 @@ def ended(record: ObjectRecord, now_us: int) -> ObjectRecord | None:
 
 def changed(
     record: ObjectRecord,
-    is_meant: Callable[[ObjectRecord], bool],
+    matches: Callable[[ObjectRecord], bool],
     change: Callable[[ObjectRecord], ObjectRecord],
 ) -> ObjectRecord | None:
     """Apply `change` to the newest version that matches the predicate, or return None."""
-    if is_meant(record):
+    if matches(record):
         return change(record)
     versions = history(record)
     for number, version in enumerate(versions[1:], 1):
-        if is_meant(version):
+        if matches(version):
             versions[number] = change(version)
             return joined(versions)
     return None
 
 
-def without(record: ObjectRecord, gone: ObjectRecord) -> ObjectRecord | None:
+def without(record: ObjectRecord, removed: ObjectRecord) -> ObjectRecord | None:
     """Return the record without the given version, or None if nothing remains."""
     return joined(
-        [version for version in history(record) if version is not gone and version != gone]
+        [version for version in history(record) if version is not removed and version != removed]
     )
 
 
@@ -175,9 +175,9 @@ def dropped(old: ObjectRecord, new: ObjectRecord | None) -> Iterable[ObjectRecor
         return () if new is not None and new.manifest == old.manifest else (old,)
     if _has_all(old, new):
         return ()
-    left = history(new)
-    manifests = {version.manifest for version in left}
-    identities = {(version.version_id, version.modified_us) for version in left}
+    remaining = history(new)
+    manifests = {version.manifest for version in remaining}
+    identities = {(version.version_id, version.modified_us) for version in remaining}
     return [
         version
         for version in history(old)

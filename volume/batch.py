@@ -143,18 +143,18 @@ def cut_zeros(block: int, data: memoryview) -> list[tuple[int, int, bool]]:
     Zero runs consist of aligned all-zero groups of ZERO_RUN_BLOCKS blocks, which need not be
     stored. The check is cheap, because a group with data usually differs in its first bytes.
     """
-    stretches: list[tuple[int, int, bool]] = []
+    runs: list[tuple[int, int, bool]] = []
     at, end = block, block + len(data) // BLOCK_BYTES
     while at < end:
         upto = min(end, (at // ZERO_RUN_BLOCKS + 1) * ZERO_RUN_BLOCKS)
         part = data[(at - block) * BLOCK_BYTES : (upto - block) * BLOCK_BYTES]
         zero = upto - at == ZERO_RUN_BLOCKS and part == _ZEROS
-        if stretches and stretches[-1][2] == zero:
-            stretches[-1] = (stretches[-1][0], stretches[-1][1] + upto - at, zero)
+        if runs and runs[-1][2] == zero:
+            runs[-1] = (runs[-1][0], runs[-1][1] + upto - at, zero)
         else:
-            stretches.append((at, upto - at, zero))
+            runs.append((at, upto - at, zero))
         at = upto
-    return stretches
+    return runs
 
 
 def overlay(

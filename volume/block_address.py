@@ -62,36 +62,36 @@ def holds_data(address: int) -> bool:
     return address != NEVER and address & HOLE != HOLE
 
 
-def data_mask(places: Addresses) -> NDArray[np.bool_]:
+def data_mask(addresses: Addresses) -> NDArray[np.bool_]:
     """Return a mask of the addresses that hold data."""
-    mask: NDArray[np.bool_] = (places != NEVER) & (places & np.uint64(HOLE) != HOLE)
+    mask: NDArray[np.bool_] = (addresses != NEVER) & (addresses & np.uint64(HOLE) != HOLE)
     return mask
 
 
-def runs_of(first: int, places: Addresses) -> list[Run]:
+def runs_of(first: int, addresses: Addresses) -> list[Run]:
     """Group the addresses of consecutive blocks, starting at `first`, into runs."""
-    count = len(places)
+    count = len(addresses)
     if count <= 1:
-        return [Run(first, 1, int(places[0]))] if count else []
-    steps = data_mask(places).astype(np.uint64)
-    follows = (places[1:] == places[:-1] + steps[:-1]) & (steps[1:] == steps[:-1])
+        return [Run(first, 1, int(addresses[0]))] if count else []
+    steps = data_mask(addresses).astype(np.uint64)
+    follows = (addresses[1:] == addresses[:-1] + steps[:-1]) & (steps[1:] == steps[:-1])
     cuts = [0, *(np.flatnonzero(~follows) + 1).tolist(), count]
-    return [Run(first + low, high - low, int(places[low])) for low, high in pairwise(cuts)]
+    return [Run(first + low, high - low, int(addresses[low])) for low, high in pairwise(cuts)]
 
 
-def run_count(places: Addresses) -> int:
+def run_count(addresses: Addresses) -> int:
     """Count the runs, treating each hole and each unwritten block as its own run."""
-    return 1 + int(np.count_nonzero(places[1:] != places[:-1] + np.uint64(1)))
+    return 1 + int(np.count_nonzero(addresses[1:] != addresses[:-1] + np.uint64(1)))
 
 
-def groups_of(places: Addresses) -> list[Group]:
+def groups_of(addresses: Addresses) -> list[Group]:
     """Group stored blocks by object and proximity, one group per read.
 
     Reading a few extra blocks is cheaper than another call.
     """
     groups: list[Group] = []
     end = 0
-    for address, position in sorted(zip(places.tolist(), range(len(places)), strict=True)):
+    for address, position in sorted(zip(addresses.tolist(), range(len(addresses)), strict=True)):
         if not holds_data(address):
             continue
         if address > end + GAP_BLOCKS:

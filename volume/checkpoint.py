@@ -62,12 +62,12 @@ class Root(msgspec.Struct, array_like=True, frozen=True):
         return locations
 
 
-def pack_leaf_addresses(places: Mapping[int, LeafAddress]) -> tuple[tuple[Part, ...], bytes]:
+def pack_leaf_addresses(addresses: Mapping[int, LeafAddress]) -> tuple[tuple[Part, ...], bytes]:
     """Pack leaf locations as a tuple of parts and rows that index into it."""
     numbers: dict[Part, int] = {}
     rows = [
         (leaf, numbers.setdefault(at.part, len(numbers)), at.start, at.length)
-        for leaf, at in sorted(places.items())
+        for leaf, at in sorted(addresses.items())
     ]
     return tuple(numbers), np.array(rows, dtype=LEAF_ROW).tobytes()
 

@@ -57,13 +57,13 @@ class Checkpointer:
         runs = self._base_runs + sum(len(entry.runs) for entry in fresh)
         leaf_bytes = sum(extents.leaves[number].memory_bytes for number in extents.dirty)
         limit = max(tuning.delta_runs, extents.memory_bytes // 512)
-        many = len(self.last.parts) > tuning.parts_max
-        return runs > limit or many or leaf_bytes <= LEAF_BYTES_FOR_RUN * runs
+        too_many_parts = len(self.last.parts) > tuning.parts_max
+        return runs > limit or too_many_parts or leaf_bytes <= LEAF_BYTES_FOR_RUN * runs
 
     def _part(self, position: int) -> Part:
         """Return a new, unique part name."""
-        mark = self._context.env.random_bytes(4).hex()
-        return Part(self._volume, f"{MAP_PREFIX}{position:012x}-{mark}")
+        suffix = self._context.env.random_bytes(4).hex()
+        return Part(self._volume, f"{MAP_PREFIX}{position:012x}-{suffix}")
 
     async def _store_base(self) -> Checkpoint:
         """Store the changed leaves and a root that indexes all leaves."""
@@ -75,20 +75,20 @@ class Checkpointer:
         ):
             extents.dirty = set(extents.leaves)
         part = self._part(progress.position)
-        places, raws, at = dict(self._leaves), [], 0
+        addresses, raws, at = dict(self._leaves), [], 0
         for number in sorted(extents.dirty):
             raw = extents.leaves[number].encode()
-            places[number] = LeafAddress(part, at, len(raw))
+            addresses[number] = LeafAddress(part, at, len(raw))
             raws.append(raw)
             at += len(raw)
-        leaf_parts, rows = pack_leaf_addresses(places)
+        leaf_parts, rows = pack_leaf_addresses(addresses)
         position, size, time_us = progress.position, progress.size, progress.time_us
         ledger = progress.ledger.encode()
         root = Root(position, size, time_us, extents.leaf_blocks, leaf_parts, rows, ledger)
         extents.dirty = set()
         body = b"".join((*raws, encode_root(root)))
         await self._context.objects.add(part.volume, part.name, body, MARK)
-        self._leaves, self._base_runs, self._tail = places, 0, []
+        self._leaves, self._base_runs, self._tail = addresses, 0, []
         return Checkpoint(position, time_us, part, (), tuple({*leaf_parts, part}))
 
     async def _store_delta(self, fresh: list[Entry]) -> Checkpoint:

@@ -114,13 +114,13 @@ class _Comparison:
         return [origin for part, origin in sorted(origins(entry, run)) for _ in range(part.length)]
 
 
-def _uniform_runs(places: Addresses) -> list[tuple[int, int]]:
+def _uniform_runs(addresses: Addresses) -> list[tuple[int, int]]:
     """Return (first, length) of each contiguous run of data, holes or unwritten blocks."""
     runs: list[tuple[int, int]] = []
-    for at, address in enumerate(places.tolist()):
+    for at, address in enumerate(addresses.tolist()):
         if runs:
             first, length = runs[-1]
-            begin = int(places[first])
+            begin = int(addresses[first])
             follows = address == begin + (length if holds_data(begin) else 0)
             if follows and holds_data(address) == holds_data(begin):
                 runs[-1] = (first, length + 1)

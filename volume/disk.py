@@ -293,10 +293,10 @@ class LogDisk:
         self._writer.log.check()
         try:
             state = (await self._context.states.load(self.volume_id)).state
-            gone = state.deleted or state.writer != self._row.branch
+            is_fenced = state.deleted or state.writer != self._row.branch
         except NotFound:
-            gone = True
-        if gone:
+            is_fenced = True
+        if is_fenced:
             self._writer.log.fail(Fenced(self.volume_id))
         self._writer.log.check()
 

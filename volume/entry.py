@@ -130,10 +130,10 @@ def decode_footer(tail: bytes | memoryview) -> Entry:
     successor = ""
     if kind == END:
         successor, rest = _branch(rest[-BRANCH_BYTES:]), rest[:-BRANCH_BYTES]
-    shape = _MOVE if kind == MOVE else _RUN
-    if len(rest) != count * shape.size:
+    run_format = _MOVE if kind == MOVE else _RUN
+    if len(rest) != count * run_format.size:
         raise _bad("has a run count that does not match its header")
-    runs = [Written(*fields) for fields in shape.iter_unpack(rest)]
+    runs = [Written(*fields) for fields in run_format.iter_unpack(rest)]
     _check_runs(runs, blocks)
     return Entry(kind, _branch(branch), sequence, time_us, size, blocks, runs, successor)
 

@@ -106,8 +106,8 @@ class ExtentMap:
         if count == 1:
             return self._assign_block(block, address)
         displaced: Displaced = {}
-        cut = self._cut if holds_data(address) else self._cut_sparse
-        for leaf, low, size, number in list(cut(block, count)):
+        split = self._cut if holds_data(address) else self._cut_sparse
+        for leaf, low, size, number in list(split(block, count)):
             if leaf is None:
                 if holds_data(address):
                     self._begin(number, low, size, address).assign(low, size, address)

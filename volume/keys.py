@@ -124,11 +124,11 @@ class StoreKeys:
             raise _absent(key_id)
         return record, piece.tag
 
-    def _opened(self, key_id: str, sealed: bytes) -> _KeyRecord:
-        mark, rest = sealed[:PRINT_BYTES], sealed[PRINT_BYTES:]
-        if mark not in self._keyring.keys:
+    def _opened(self, key_id: str, wrapped: bytes) -> _KeyRecord:
+        fingerprint, rest = wrapped[:PRINT_BYTES], wrapped[PRINT_BYTES:]
+        if fingerprint not in self._keyring.keys:
             self._keyring.load()
-        key = self._keyring.keys.get(mark)
+        key = self._keyring.keys.get(fingerprint)
         try:
             if key is None:
                 raise InvalidTag
@@ -150,9 +150,9 @@ class StoreKeys:
 
     async def create(self, key_id: str, user: str) -> None:
         record = _KeyRecord(self._env.random_bytes(KEY_BYTES), frozenset({user}))
-        sealed = self._sealed(_checked(key_id), record)
+        wrapped = self._sealed(_checked(key_id), record)
         try:
-            await self._objects.add(CONTAINER, key_id, sealed, MARK)
+            await self._objects.add(CONTAINER, key_id, wrapped, MARK)
         except NotFound:  # This is the first key, so its container does not exist yet.
             await self._objects.create_container(CONTAINER, None)
             await self.create(key_id, user)
@@ -167,10 +167,10 @@ class StoreKeys:
 
     async def release(self, key_id: str, user: str) -> None:
         try:
-            left = await self._change(key_id, lambda users: users - {user})
+            remaining = await self._change(key_id, lambda users: users - {user})
         except NotFound:
             return
-        if not left:
+        if not remaining:
             await self._objects.remove(CONTAINER, key_id)
 
     async def _change(

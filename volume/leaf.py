@@ -71,10 +71,10 @@ class Leaf:
         values[values != NEVER] += np.uint64(self.base)
         if granule == 1:
             return values
-        spread = np.repeat(values, granule)
+        expanded = np.repeat(values, granule)
         steps = np.tile(np.arange(granule, dtype=np.uint64), len(values))
-        spread += steps * data_mask(spread)
-        return spread[low - first * granule : high - first * granule]
+        expanded += steps * data_mask(expanded)
+        return expanded[low - first * granule : high - first * granule]
 
     def granule_addresses(self) -> Addresses:
         """Return the address of the first block of every granule."""
@@ -111,12 +111,12 @@ class Leaf:
             self.values, self.base = wide, 0
 
     def _refine(self, granule: int) -> None:
-        spread = self.addresses(0, self.blocks)[::granule]
+        expanded = self.addresses(0, self.blocks)[::granule]
         if self.values.dtype == np.uint32:
-            spread[spread != NEVER] -= np.uint64(self.base)
-            self.values = spread.astype(np.uint32)
+            expanded[expanded != NEVER] -= np.uint64(self.base)
+            self.values = expanded.astype(np.uint32)
         else:
-            self.values = np.ascontiguousarray(spread)
+            self.values = np.ascontiguousarray(expanded)
         self.granule = granule
 
     def coarsen(self) -> None:
@@ -161,8 +161,8 @@ class Leaf:
         if len(raw) < _HEAD.size:
             raise Corrupt("BadLeaf", "a block map leaf is truncated")
         granule, width, base = _HEAD.unpack_from(raw)
-        sound = granule and granule <= blocks and not blocks % granule and width in {4, 8}
-        if not sound or len(raw) != _HEAD.size + blocks // granule * width:
+        is_valid = granule and granule <= blocks and not blocks % granule and width in {4, 8}
+        if not is_valid or len(raw) != _HEAD.size + blocks // granule * width:
             raise Corrupt("BadLeaf", "a block map leaf is inconsistent")
         leaf = Leaf(blocks, granule, base)
         kind = "<u4" if width == 4 else "<u8"
@@ -172,9 +172,9 @@ class Leaf:
         return leaf
 
 
-def count_objects(places: Addresses, granule: int, counts: Displaced) -> None:
+def count_objects(addresses: Addresses, granule: int, counts: Displaced) -> None:
     """Add each object's block count to `counts`, with `granule` blocks per address."""
-    objects = places[data_mask(places)] >> np.uint64(OFFSET_BITS)
+    objects = addresses[data_mask(addresses)] >> np.uint64(OFFSET_BITS)
     if not len(objects):
         return
     if objects[0] == objects[-1] and bool((objects == objects[0]).all()):

@@ -51,8 +51,8 @@ class Payload(Protocol):
 class Ticket:
     """A queued log entry. `number` is its sequence number once it is committed."""
 
-    def __init__(self, cargo: Payload) -> None:
-        self.payload = cargo
+    def __init__(self, payload: Payload) -> None:
+        self.payload = payload
         self.entry: Entry | None = None
         # The full object, kept until it is stored. Small bodies are kept afterwards too.
         self.body = b""
@@ -143,10 +143,10 @@ class Log:
         """Whether a new entry would be sent immediately."""
         return not self._queue and len(self._in_flight) < self._window and not self.paused
 
-    def send(self, cargo: Payload) -> Ticket:
+    def send(self, payload: Payload) -> Ticket:
         """Queue a payload as the next entry. Raise Fenced if the log is fenced."""
         self.check()
-        ticket = Ticket(cargo)
+        ticket = Ticket(payload)
         self._queue.append(ticket)
         self.pump()
         return ticket
@@ -237,9 +237,9 @@ class Log:
         if error is None:
             self._stored(ticket)
         elif self.failure is None:
-            overcoming = asyncio.get_running_loop().create_task(self._handle_failure(ticket, error))
-            self._tasks.add(overcoming)
-            overcoming.add_done_callback(self._tasks.discard)
+            retry_task = asyncio.get_running_loop().create_task(self._handle_failure(ticket, error))
+            self._tasks.add(retry_task)
+            retry_task.add_done_callback(self._tasks.discard)
 
     def _stored(self, ticket: Ticket) -> None:
         if ticket.stored:

@@ -58,8 +58,8 @@ class Progress:
                 if self.map.address(run.block) == run.source:
                     self._write(run, entry.sequence)
                 continue
-            now = self.map.addresses(run.block, run.length)
-            same = now == np.arange(run.source, run.source + run.length, dtype=np.uint64)
+            current = self.map.addresses(run.block, run.length)
+            same = current == np.arange(run.source, run.source + run.length, dtype=np.uint64)
             if same.all():
                 self._write(run, entry.sequence)
                 continue
@@ -88,9 +88,9 @@ def still_mapped(
             if extents.address(run.block) == first:
                 live.append((run.block, np.array([first], np.uint64)))
             continue
-        now = extents.addresses(run.block, run.length)
-        same = now == np.arange(first, first + run.length, dtype=np.uint64)
-        live += [(run.block + low, now[low:high]) for low, high in spans(same)]
+        current = extents.addresses(run.block, run.length)
+        same = current == np.arange(first, first + run.length, dtype=np.uint64)
+        live += [(run.block + low, current[low:high]) for low, high in spans(same)]
     return live
 
 

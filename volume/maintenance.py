@@ -143,12 +143,12 @@ class Maintenance:
         except RingstackError as error:
             log.warning("could not free the dead data of volume %s: %s", self._row.volume, error)
 
-    def _small(self, least: int) -> list[int]:
+    def _small(self, min_count: int) -> list[int]:
         """Return the oldest small objects to merge, or none if there are too few."""
         tuning, ledger = self._context.tuning, self._progress.ledger
         below = self._progress.position - tuning.window
         candidates = ledger.small(tuning.small_blocks, above=self._highest_pin, below=below)
-        if len(candidates) < least:
+        if len(candidates) < min_count:
             return []
         numbers, blocks = [], 0
         for number in candidates.tolist():
@@ -238,15 +238,15 @@ class Maintenance:
     async def _name(self, new: Checkpoint) -> tuple[State, list[int], set[Part]]:
         """Publish a checkpoint; return the state and the now unused entries and parts."""
         now_us = self._context.env.wall_us()
-        sure_us = self._clock.read_us(now_us, asyncio.get_running_loop().time())
+        confirmed_us = self._clock.read_us(now_us, asyncio.get_running_loop().time())
         ledger, size = self._progress.ledger, self._progress.size
         free: list[int] = []
         parts: set[Part] = set()
 
         def change(state: State) -> State:
             self._check(state)
-            state = without_expired(state, sure_us)
-            checkpoints = self._retained_checkpoints(state, new, now_us, sure_us)
+            state = without_expired(state, confirmed_us)
+            checkpoints = self._retained_checkpoints(state, new, now_us, confirmed_us)
             limit = checkpoints[0].position
             pins = [] if "no-pins" in self._context.tuning.broken else retained_positions(state)
             free[:] = ledger.removable(pins, limit)
@@ -290,7 +290,7 @@ class Maintenance:
         return (*remaining, rows[-1])
 
     def _retained_checkpoints(
-        self, state: State, new: Checkpoint, now_us: int, sure_us: int
+        self, state: State, new: Checkpoint, now_us: int, confirmed_us: int
     ) -> tuple[Checkpoint, ...]:
         """Return `new` preceded by a thinned list of checkpoints for the retention window.
 
@@ -298,7 +298,7 @@ class Maintenance:
         """
         if not state.retention_s:
             return (new,)
-        begin = sure_us - state.retention_s * 1_000_000
+        begin = confirmed_us - state.retention_s * 1_000_000
         reverted = {revert.end for revert in state.reverts}
         older: list[Checkpoint] = []
         for checkpoint in takewhile(
@@ -364,17 +364,17 @@ class Maintenance:
 
         After an error, the next idle period repeats the work.
         """
-        least = self._context.tuning.small_quiet
+        min_count = self._context.tuning.small_quiet
         try:
             # Fully dead objects go first: on full disks, compaction needs the space that they free.
             if self._checkpoint_frees_space():
                 await self.checkpoint()
-            while self._is_quiet() and (self._small(least) or self._garbage_due()):
-                if not await self._collect(least):
+            while self._is_quiet() and (self._small(min_count) or self._garbage_due()):
+                if not await self._collect(min_count):
                     break
                 if self._checkpoint_due():
                     await self.checkpoint()
-            if self._is_quiet() and (len(self._fresh) >= least or self._checkpoint_frees_space()):
+            if self._is_quiet() and (len(self._fresh) >= min_count or self._checkpoint_frees_space()):
                 await self.checkpoint()
             while self._small_dead and self._is_quiet():
                 await self._delete_small_batch()
@@ -434,14 +434,14 @@ class Maintenance:
         if not self._is_quiet() and not self._garbage_due(OVERDUE):
             await asyncio.sleep(min(PAUSE_S_MAX, PAUSE_FACTOR * (loop.time() - began_s)))
 
-    async def _collect(self, least: int) -> bool:
+    async def _collect(self, min_count: int) -> bool:
         """Copy live blocks out of the emptiest objects, or out of small ones if enough exist.
 
         Return False if nothing was copied. The source objects are dead once the copy is committed.
         """
         ledger, tuning = self._progress.ledger, self._context.tuning
         before = ledger.garbage(self._highest_pin)
-        numbers = self._small(least)
+        numbers = self._small(min_count)
         if self._garbage_due():
             numbers = ledger.victims(
                 tuning.batch_blocks,
@@ -453,15 +453,15 @@ class Maintenance:
             self._stuck_at = before
             return False
         try:
-            cargo = await self._mover.live(numbers)
+            payload = await self._mover.live(numbers)
         except NotFound:
             return False
-        if not cargo.blocks:
+        if not payload.blocks:
             self._stuck_at = before
             return False
         await self._queue.wait_for_capacity(tuning.flush_timeout_s)
-        self.moved_blocks += cargo.blocks
-        await self._queue.wait(self._queue.send(cargo), tuning.flush_timeout_s)
+        self.moved_blocks += payload.blocks
+        await self._queue.wait(self._queue.send(payload), tuning.flush_timeout_s)
         # Evict them, so that they do not displace the next objects to be collected.
         for number in numbers:
             self._reader.evict(number)
@@ -493,9 +493,9 @@ class Maintenance:
                     if run.data and run.object_number < first
                 ]
                 if runs:
-                    cargo = await self._mover.foreign(runs)
+                    payload = await self._mover.foreign(runs)
                     await self._queue.wait_for_capacity(self._context.tuning.flush_timeout_s)
-                    ticket = self._queue.send(cargo)
+                    ticket = self._queue.send(payload)
                     await self._queue.wait(ticket, self._context.tuning.flush_timeout_s)
         extents.dirty = set(extents.leaves)
         return self._progress.position
@@ -512,11 +512,11 @@ class Maintenance:
         needed = {part.name for part in parts_of([state]) if part.volume == volume}
         newest = f"{MAP_PREFIX}{state.newest.position:012x}"
         names = await objects.names(volume, MAP_PREFIX, "", NAMES_PER_BATCH)
-        gone = [name for name in names if name < newest and name not in needed]
+        unreferenced = [name for name in names if name < newest and name not in needed]
         local_rows = [row for row in state.rows if row.volume == volume]
         for row, following in pairwise(local_rows):
             last = entry_name(row, following.first - 1)
-            gone += await objects.names(volume, branch_prefix(row.branch), last, NAMES_PER_BATCH)
-        for name in gone:
+            unreferenced += await objects.names(volume, branch_prefix(row.branch), last, NAMES_PER_BATCH)
+        for name in unreferenced:
             await objects.remove(volume, name)
-        return len(gone)
+        return len(unreferenced)

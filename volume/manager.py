@@ -439,17 +439,17 @@ class StoreVolumes:
             try:
                 return (await self._context.states.swap(loaded, new_state)).state
             except (PreconditionFailed, UnknownOutcome):
-                now = await self._load(loaded.state.id)
+                current = await self._load(loaded.state.id)
             # A concurrent reader of the log may have recorded these rows.
-            if now.state.rows == new_state.rows:
-                if now.state.owner == new_state.owner:
-                    return now.state
+            if current.state.rows == new_state.rows:
+                if current.state.owner == new_state.owner:
+                    return current.state
             elif (
-                now.state.rows != loaded.state.rows
-                or now.state.newest.position != loaded.state.newest.position
+                current.state.rows != loaded.state.rows
+                or current.state.newest.position != loaded.state.newest.position
             ):
                 return None
-            loaded = now
+            loaded = current
         return None
 
     async def _cipher(self, state: State) -> BlockCipher | None:

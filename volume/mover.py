@@ -76,10 +76,10 @@ class Mover:
             async with limit:
                 return await self._load_live(number)
 
-        near = [number for number in numbers if self._reader.holds(number)]
-        far = set(numbers).difference(near)
-        by_entry = await asyncio.gather(*(read(number) for number in sorted(far)))
-        for number in near:
+        cached = [number for number in numbers if self._reader.holds(number)]
+        uncached = set(numbers).difference(cached)
+        by_entry = await asyncio.gather(*(read(number) for number in sorted(uncached)))
+        for number in cached:
             by_entry.append(await self._load_live(number))
             if len(by_entry) % CACHED_PER_YIELD == 0:
                 await asyncio.sleep(0)
@@ -90,17 +90,17 @@ class Mover:
         if located is None:
             return []
         live_runs = still_mapped(self._progress.map, number, located.entry.runs)
-        runs = [Run(block, len(places), int(places[0])) for block, places in live_runs]
+        runs = [Run(block, len(addresses), int(addresses[0])) for block, addresses in live_runs]
         return await self._read_runs(located, runs)
 
     def _loaded(self, by_entry: Sequence[Sequence[LoadedRun]]) -> MovePayload:
         """Build a payload in block order, so that adjacent blocks are stored together."""
-        cargo = MovePayload(self._env, self._progress.size)
+        payload = MovePayload(self._env, self._progress.size)
         for piece in sorted(
             (item for part in by_entry for item in part), key=lambda item: item.run
         ):
-            cargo.add(piece.run, piece.origin, piece.data)
-        return cargo
+            payload.add(piece.run, piece.origin, piece.data)
+        return payload
 
     async def _find(self, number: int) -> LocatedEntry | None:
         """Return an entry and its object, using the reader's cache if possible."""

@@ -88,15 +88,15 @@ class Window:
             if count < SCATTERED_RUNS:
                 pending += self._stored(block, count)
                 continue
-            places = self.progress.map.addresses(block, count)
-            if run_count(places) < SCATTERED_RUNS:
-                pending += [run for run in runs_of(block, places) if run.data]
+            addresses = self.progress.map.addresses(block, count)
+            if run_count(addresses) < SCATTERED_RUNS:
+                pending += [run for run in runs_of(block, addresses) if run.data]
             else:
-                scattered.append((block, places))
-        for block, places in scattered:
+                scattered.append((block, addresses))
+        for block, addresses in scattered:
             low = (block - first) * BLOCK_BYTES
-            part = target[low : low + len(places) * BLOCK_BYTES]
-            pending += await self._collect(block, places, part)
+            part = target[low : low + len(addresses) * BLOCK_BYTES]
+            pending += await self._collect(block, addresses, part)
         if len(pending) == 1:
             await self._fetch(pending[0], target, first)
         elif pending:
@@ -110,10 +110,10 @@ class Window:
 
     async def read_large(self, block: int, count: int) -> memoryview | None:
         """Read a run stored in a few long pieces directly, or else return None."""
-        places = self.progress.map.addresses(block, count)
-        if run_count(places) > LARGE_PIECES or self.cipher is not None:
+        addresses = self.progress.map.addresses(block, count)
+        if run_count(addresses) > LARGE_PIECES or self.cipher is not None:
             return None
-        runs = runs_of(block, places)
+        runs = runs_of(block, addresses)
         if not all(run.data for run in runs):
             return None
         requests = [
@@ -128,25 +128,25 @@ class Window:
             return None
         return memoryview(fetched[0] if len(fetched) == 1 else b"".join(fetched))
 
-    async def _collect(self, first: int, places: Addresses, target: memoryview) -> list[Run]:
+    async def _collect(self, first: int, addresses: Addresses, target: memoryview) -> list[Run]:
         """Read scattered blocks object by object; return the runs to fetch individually."""
-        far: list[tuple[Part, Group]] = []
-        for turn, group in enumerate(groups_of(places), 1):
+        remote: list[tuple[Part, Group]] = []
+        for number, group in enumerate(groups_of(addresses), 1):
             if not self._fill(group, first, target):
-                far.append((_part(group), group))
-            if turn % GROUPS_PER_YIELD == 0:
+                remote.append((_part(group), group))
+            if number % GROUPS_PER_YIELD == 0:
                 await asyncio.sleep(0)
-        if not far:
+        if not remote:
             return []
-        few = [part for part, _ in far if part.length < SHORT_BYTES]
-        long = [part for part, _ in far if part.length >= SHORT_BYTES]
+        short = [part for part, _ in remote if part.length < SHORT_BYTES]
+        long = [part for part, _ in remote if part.length >= SHORT_BYTES]
         short_data, long_data = await asyncio.gather(
-            self.reader.read_parts(self.table, few),
+            self.reader.read_parts(self.table, short),
             asyncio.gather(*(self.reader.read_large(self.table, part) for part in long)),
         )
-        data_by_part = dict(zip([*few, *long], [*short_data, *long_data], strict=True))
-        rest = np.zeros_like(places)
-        for part, group in far:
+        data_by_part = dict(zip([*short, *long], [*short_data, *long_data], strict=True))
+        rest = np.zeros_like(addresses)
+        for part, group in remote:
             data = data_by_part[part]
             if data is None:
                 for address, position in group:

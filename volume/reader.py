@@ -108,20 +108,20 @@ class Reader:
 
         On False, the data is not available locally and `target` has undefined contents.
         """
-        near = self._local_readers.get(number)
-        if near is None:
+        local_reader = self._local_readers.get(number)
+        if local_reader is None:
             piece = self._pieces.get(number)
             if piece is None:
                 return False
             if piece.inline is not None:
                 target[:] = piece.inline[start : start + len(target)]
                 return True
-            near = self._objects.local_reader(piece)
-            if near is None:
+            local_reader = self._objects.local_reader(piece)
+            if local_reader is None:
                 return self._copy(number, start, target)
-            self._local_readers[number] = near
-        filled = near.fill(start, target)
-        if near.lost:
+            self._local_readers[number] = local_reader
+        filled = local_reader.fill(start, target)
+        if local_reader.lost:
             del self._local_readers[number]
         return filled
 
@@ -215,24 +215,24 @@ class Reader:
         run: list[int] = []
         runs: list[list[int]] = []
         for chunk in range(first, last + 1):
-            coming = self._pending.get((number, chunk))
-            if coming is not None:
-                waiting.append(coming)
-            if coming is not None or (number, chunk) in self._chunks:
+            pending = self._pending.get((number, chunk))
+            if pending is not None:
+                waiting.append(pending)
+            if pending is not None or (number, chunk) in self._chunks:
                 run = []
                 continue
             if not run:
                 runs.append(run)
             run.append(chunk)
-        begun = [(self._begin(number, chunk_run), chunk_run) for chunk_run in runs]
+        started = [(self._begin(number, chunk_run), chunk_run) for chunk_run in runs]
         try:
-            works = [self._read(piece, number, chunk_run) for chunk_run in runs]
-            if len(works) == 1 and not waiting:
-                await works[0]
+            reads = [self._read(piece, number, chunk_run) for chunk_run in runs]
+            if len(reads) == 1 and not waiting:
+                await reads[0]
             else:
-                await asyncio.gather(*works, *waiting)
+                await asyncio.gather(*reads, *waiting)
         finally:
-            for future, chunks in begun:
+            for future, chunks in started:
                 self._end(number, chunks, future)
 
     def _begin(self, number: int, chunks: list[int]) -> asyncio.Future[None]:
@@ -266,8 +266,8 @@ class Reader:
         self._cached_bytes += len(data) - len(self._chunks.get(key, b""))
         self._chunks[key] = data
         while self._cached_bytes > self._cache_bytes and len(self._chunks) > 1:
-            _, gone = self._chunks.popitem(last=False)
-            self._cached_bytes -= len(gone)
+            _, evicted = self._chunks.popitem(last=False)
+            self._cached_bytes -= len(evicted)
 
     def evict(self, number: int) -> None:
         """Evict a deleted object from the manifest cache."""

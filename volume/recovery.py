@@ -82,16 +82,16 @@ class Recovery:
         Raises:
             NotFound: The volume does not exist.
         """
-        finding = self._objects.find(row.volume, entry_name(row, sequence))
-        located = await self.located_entry(finding, row, sequence)
+        lookup = self._objects.find(row.volume, entry_name(row, sequence))
+        located = await self.located_entry(lookup, row, sequence)
         return None if located is None else located.entry
 
     async def located_entry(
-        self, finding: Awaitable[Piece], row: Row, sequence: int
+        self, lookup: Awaitable[Piece], row: Row, sequence: int
     ) -> LocatedEntry | None:
         """Await an object lookup and return the entry with its object, or None if missing."""
         try:
-            piece = await finding
+            piece = await lookup
             if isinstance(piece.handle, Entry):
                 return LocatedEntry(piece.handle, piece)
             entry = decode_footer(await self._tail(piece, TAIL_BYTES, footer_bytes))
@@ -165,16 +165,16 @@ class Recovery:
         piece = await self._objects.find(checkpoint.base.volume, checkpoint.base.name)
         root = decode_root(await self._tail(piece, TAIL_BYTES, root_bytes))
         extents = ExtentMap(root.leaf_blocks)
-        places = root.leaf_addresses()
-        await self._leaves(extents, places)
+        addresses = root.leaf_addresses()
+        await self._leaves(extents, addresses)
         progress = Progress(extents, _ledger(state, root, extents), root.position, root.size)
         progress.time_us = root.time_us
-        return progress, places
+        return progress, addresses
 
-    async def _leaves(self, extents: ExtentMap, places: dict[int, LeafAddress]) -> None:
+    async def _leaves(self, extents: ExtentMap, addresses: dict[int, LeafAddress]) -> None:
         """Load all leaves, reading adjacent ones of an object together."""
         by_part: dict[Part, list[tuple[int, LeafAddress]]] = {}
-        for number, address in places.items():
+        for number, address in addresses.items():
             by_part.setdefault(address.part, []).append((number, address))
         limit = asyncio.Semaphore(LEAF_CONCURRENCY)
 
@@ -234,11 +234,11 @@ def _ledger(state: State, root: Root, extents: ExtentMap) -> Ledger:
 
 
 def grouped(
-    places: Sequence[tuple[int, LeafAddress]], bytes_max: int = 4 << 20
+    addresses: Sequence[tuple[int, LeafAddress]], bytes_max: int = 4 << 20
 ) -> list[list[tuple[int, LeafAddress]]]:
     """Split the sorted leaf locations of one object into groups, one per read."""
     groups: list[list[tuple[int, LeafAddress]]] = []
-    for item in places:
+    for item in addresses:
         start = groups[-1][0][1].start if groups else 0
         gap = item[1].start - (groups[-1][-1][1].start + groups[-1][-1][1].length) if groups else 0
         if groups and item[1].start + item[1].length - start <= bytes_max and gap <= TAIL_BYTES:

@@ -147,13 +147,13 @@ async def _empty(context: VolumeContext, volume_id: str, *, keep: str = "") -> N
 
 async def _drop(context: VolumeContext, volume_id: str) -> None:
     """Delete the container, first removing objects that a fenced writer still added."""
-    for turn in range(TRIES):
+    for attempt in range(TRIES):
         try:
             await context.objects.drop(volume_id)
             return
         except Conflict:
             await _empty(context, volume_id)
-            await asyncio.sleep(0.01 * turn)
+            await asyncio.sleep(0.01 * attempt)
     raise UnknownOutcome(
         "NotEmpty",
         f"could not purge volume {volume_id} because objects are still being written to it",

@@ -269,8 +269,8 @@ class Ledger:
         """Load objects sorted by number, or raise Corrupt("BadLedger")."""
         if not len(numbers):
             return
-        sound = bool((np.diff(numbers) > 0).all()) and self.first <= int(numbers[0])
-        if not sound or not bool((sizes & _SIZE).all()):
+        is_valid = bool((np.diff(numbers) > 0).all()) and self.first <= int(numbers[0])
+        if not is_valid or not bool((sizes & _SIZE).all()):
             raise Corrupt("BadLedger", "the ledger of a volume has invalid entries")
         self.blocks = int(((sizes & _SIZE).astype(np.int64) - 1).sum())
         pages = numbers // PAGE

@@ -146,8 +146,8 @@ class State(msgspec.Struct, array_like=True, frozen=True):
     def checkpoint_at(self, position: int) -> Checkpoint | None:
         """Return the newest checkpoint at or before `position`, or None."""
         candidates = [*self.checkpoints, *(pin.checkpoint for pin in self.pins)]
-        fitting = [checkpoint for checkpoint in candidates if checkpoint.position <= position]
-        return max(fitting, key=lambda checkpoint: checkpoint.position, default=None)
+        earlier = [checkpoint for checkpoint in candidates if checkpoint.position <= position]
+        return max(earlier, key=lambda checkpoint: checkpoint.position, default=None)
 
     def info(self) -> VolumeInfo:
         """Return the public description of the volume."""

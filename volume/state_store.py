@@ -59,15 +59,15 @@ class States:
         try:
             await self._objects.swap(state.id, STATE, encode_state(state), expected.tag)
         except UnknownOutcome:
-            now = await self.load(state.id)
-            if now.state != state:
+            current = await self.load(state.id)
+            if current.state != state:
                 raise
-            return now
+            return current
         return await self.load(state.id)
 
     async def change(self, volume_id: str, change: Change) -> State:
         """Apply an idempotent change, retrying on conflict. Its exceptions propagate."""
-        for turn in range(TRIES):
+        for attempt in range(TRIES):
             loaded = await self.load(volume_id)
             new_state = change(loaded.state)
             if new_state is loaded.state:
@@ -76,7 +76,7 @@ class States:
                 await self._objects.swap(volume_id, STATE, encode_state(new_state), loaded.tag)
                 return new_state
             except (PreconditionFailed, UnknownOutcome):
-                await asyncio.sleep(PAUSE_S * min(turn, 10))
+                await asyncio.sleep(PAUSE_S * min(attempt, 10))
             except NotFound:
                 raise NotFound("NoSuchVolume", f"there is no volume {volume_id}") from None
         raise UnknownOutcome(

@@ -134,14 +134,14 @@ class Writer:
 
     def _put_sparsely(self, block: int, data: memoryview) -> None:
         """Buffer blocks in one batch, recording long runs of zeros as holes."""
-        cut = cut_zeros(block, data)
-        if not any(zero for _, _, zero in cut):
+        runs = cut_zeros(block, data)
+        if not any(zero for _, _, zero in runs):
             self.put_now(block, data)
             return
-        room = self._open.can_write(block, len(data) // BLOCK_BYTES)
-        if not (room and self._open.can_zero(block, len(data) // BLOCK_BYTES)):
+        fits = self._open.can_write(block, len(data) // BLOCK_BYTES)
+        if not (fits and self._open.can_zero(block, len(data) // BLOCK_BYTES)):
             self.seal()
-        for low, count, zero in cut:
+        for low, count, zero in runs:
             if zero:
                 self._open.zero(low, count)
             else:
@@ -203,8 +203,8 @@ class Writer:
             self._timer = None
         self._pending.append(batch)
         sent = partial(self._sent, self.journal, self._mark)
-        cargo = BatchPayload(batch, self._env, self.size, self._window.cipher, sent)
-        self._last = self.log.send(cargo)
+        payload = BatchPayload(batch, self._env, self.size, self._window.cipher, sent)
+        self._last = self.log.send(payload)
         sealed, self._sealed = self._sealed, None
         if sealed is not None:
             sealed.set_result(self._last)

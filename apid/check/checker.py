@@ -82,7 +82,7 @@ class Checker:
 
     async def repair(self, request: RepairRequest) -> RepairResult:
         """Check again, and repair the requested differences that still exist."""
-        mended: list[Difference] = []
+        repaired: list[Difference] = []
         failed: list[str] = []
         for difference in persistent_differences(
             request.differences, (await self.check()).differences
@@ -96,15 +96,15 @@ class Checker:
             except RingstackError as error:
                 failed.append(f"{difference.text}: {error.message}")
             else:
-                mended.append(difference)
-        return RepairResult(tuple(mended), tuple(failed))
+                repaired.append(difference)
+        return RepairResult(tuple(repaired), tuple(failed))
 
-    def wrap(self, others: Handler) -> Handler:
-        """Return a handler that serves `/check` and passes other requests to `others`."""
+    def wrap(self, fallback: Handler) -> Handler:
+        """Return a handler that serves `/check` and passes other requests to `fallback`."""
 
         async def handle(request: Request) -> Response:
             if request.path != PATH:
-                return await others(request)
+                return await fallback(request)
             caller = caller_of(request)
             if caller is None or caller.node:
                 return error_response(Fault(403, "Run this check on the control plane node."))

@@ -66,8 +66,8 @@ def fill(db: sqlite3.Connection, table: str, rows: Iterable[tuple[object, ...]])
     """Insert rows into a table."""
     row_list = list(rows)
     if row_list:
-        marks = ", ".join("?" * len(row_list[0]))
-        db.executemany(f"INSERT INTO {table} VALUES ({marks})", row_list)  # noqa: S608 - our own names
+        placeholders = ", ".join("?" * len(row_list[0]))
+        db.executemany(f"INSERT INTO {table} VALUES ({placeholders})", row_list)  # noqa: S608 - our own names
 
 
 def add_views(db: sqlite3.Connection, views: Mapping[str, str] = VIEWS) -> None:

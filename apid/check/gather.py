@@ -85,12 +85,12 @@ def _ring(data: Iterable[VolumeInfo]) -> dict[str, list[Values]]:
 def _hosts(facts: Facts, now_us: int, notes: list[str]) -> dict[str, list[Values]]:
     """Return the hosts that are up, and the guests and devices they last reported."""
     up: list[Values] = []
-    machines: list[Values] = []
+    guests: list[Values] = []
     plugged: list[Values] = []
     for _, name, heartbeat_us, unknown_guests in facts["compute_host"]:
         if now_us - int(str(heartbeat_us)) < DOWN_AFTER_US:
             up.append((name,))
-            machines += [
+            guests += [
                 (server_id, name, "") for server_id in msgspec.json.decode(str(unknown_guests))
             ]
         else:
@@ -104,14 +104,14 @@ def _hosts(facts: Facts, now_us: int, notes: list[str]) -> dict[str, list[Values
             or server["observed_power"] == "absent"
         ):
             continue
-        machines.append((server["id"], server["host"], server["observed_power"]))
+        guests.append((server["id"], server["host"], server["observed_power"]))
         devices = msgspec.json.decode(str(server["observed"])) or {}
         plugged += [
             (server["id"], server["host"], device_id)
             for kind in ("disks", "interfaces")
             for device_id in devices.get(kind, ())
         ]
-    return {"host": up, "machine": machines, "plugged": plugged}
+    return {"host": up, "machine": guests, "plugged": plugged}
 
 
 async def _daemons(
@@ -143,12 +143,12 @@ async def _backups(
     A backup also counts as present if the lookup fails.
     """
     columns = [column.strip() for column in COLUMNS["block_backup"].split(",")]
-    places = asyncio.Semaphore(QUERY_CONCURRENCY)
+    semaphore = asyncio.Semaphore(QUERY_CONCURRENCY)
 
     async def is_there(row: Values) -> bool:
         backup = dict(zip(columns, row, strict=True))
         name = f"{backup['prefix']}/manifest"
-        async with places:
+        async with semaphore:
             return name in await service.chunks.names(str(backup["container"]), name)
 
     present: list[Values] = []

@@ -59,10 +59,10 @@ class Services(NamedTuple):
             for queue in QUEUES:
                 jobs = queue.table.c
                 for resource_id in ids:
-                    at_it = (jobs.subject_id == resource_id) | sa.cast(
+                    refers_to_resource = (jobs.subject_id == resource_id) | sa.cast(
                         jobs.parameters, sa.Text
                     ).contains(resource_id)
-                    if await rows.count(db, queue.table, at_it):
+                    if await rows.count(db, queue.table, refers_to_resource):
                         raise Conflict("Busy", f"a job is in progress on {resource_id}")
             yield db
 
@@ -76,12 +76,12 @@ class Services(NamedTuple):
 Repairer = Callable[[Services, Any], Awaitable[None]]
 
 
-async def end_attachment(services: Services, about: Row) -> None:
+async def end_attachment(services: Services, finding: Row) -> None:
     """Delete an attachment that no existing server uses."""
-    await _check_unused(services, about["id"])
-    await services.compute.volumes.close_export(about["id"])
-    async with services.write(about["id"]) as db:
-        await services.compute.volumes.attachment_delete(db, about["id"])
+    await _check_unused(services, finding["id"])
+    await services.compute.volumes.close_export(finding["id"])
+    async with services.write(finding["id"]) as db:
+        await services.compute.volumes.attachment_delete(db, finding["id"])
 
 
 async def _check_unused(services: Services, attachment_id: str) -> None:
@@ -94,18 +94,18 @@ async def _check_unused(services: Services, attachment_id: str) -> None:
             raise Conflict("Used", f"attachment {attachment_id} is in use by a server")
 
 
-async def close_export(services: Services, about: Row) -> None:
+async def close_export(services: Services, finding: Row) -> None:
     """Close an export that has no attachment."""
     async with services.block.database.read() as db:
-        if await rows.by_id(db, attachments.TABLE, about["id"]):
-            raise Conflict("Used", f"attachment {about['id']} exists")
-    await services.block.nodes.exports(about["node"]).close(about["id"])
+        if await rows.by_id(db, attachments.TABLE, finding["id"]):
+            raise Conflict("Used", f"attachment {finding['id']} exists")
+    await services.block.nodes.exports(finding["node"]).close(finding["id"])
 
 
-async def recompute_status(services: Services, about: Row) -> None:
+async def recompute_status(services: Services, finding: Row) -> None:
     """Recompute a volume's status from its attachments."""
-    async with services.write(about["id"]) as db:
-        await attachments.recompute_status(db, services.block, about["id"])
+    async with services.write(finding["id"]) as db:
+        await attachments.recompute_status(db, services.block, finding["id"])
 
 
 class Kind(NamedTuple):
@@ -145,57 +145,57 @@ BACKUP = Kind(
 )
 
 
-async def end_status(kind: Kind, services: Services, about: Row) -> None:
+async def end_status(resource_type: Kind, services: Services, finding: Row) -> None:
     """End a transitional status that has no job, as if the job had been abandoned.
 
     A deletion is resumed instead.
     """
-    block, name = services.block, about["id"]
-    async with services.write(name) as db:
-        row = await rows.by_id(db, kind.table, name)
+    block, resource_id = services.block, finding["id"]
+    async with services.write(resource_id) as db:
+        row = await rows.by_id(db, resource_type.table, resource_id)
         if row is not None and row["status"] == "deleting":
-            job = f"{kind.name}.delete"
+            job = f"{resource_type.name}.delete"
             await blockd.db.job_queue.add(
-                db, block, services.service_context, job, name, deadline_s=DELETE_S
+                db, block, services.service_context, job, resource_id, deadline_s=DELETE_S
             )
             return
-        for event in kind.ends:
-            if await kind.move(db, block, name, event):
+        for event in resource_type.ends:
+            if await resource_type.move(db, block, resource_id, event):
                 return
 
 
-async def remove_data(services: Services, about: Row) -> None:
+async def remove_data(services: Services, finding: Row) -> None:
     """Queue a job that deletes a ring volume if nothing refers to it."""
-    async with services.write(about["id"]) as db:
+    async with services.write(finding["id"]) as db:
         await blockd.db.job_queue.add(
-            db, services.block, services.service_context, "volume.tidy", about["id"]
+            db, services.block, services.service_context, "volume.tidy", finding["id"]
         )
 
 
-async def remove_position(services: Services, about: Row) -> None:
+async def remove_position(services: Services, finding: Row) -> None:
     """Queue a job that deletes a pin that block storage created for internal use."""
-    async with services.write(about["for_id"]) as db:
+    async with services.write(finding["for_id"]) as db:
         await blockd.db.job_queue.add(
             db,
             services.block,
             services.service_context,
             "volume.unpin",
-            about["volume_id"],
-            pin=about["pin"],
+            finding["volume_id"],
+            pin=finding["pin"],
         )
 
 
-async def remove_image_data(services: Services, about: Row) -> None:
+async def remove_image_data(services: Services, finding: Row) -> None:
     """Queue a job that deletes a former image volume if no image uses it."""
-    async with services.write(about["id"]) as db:
-        await imaged.job_queue.discard(db, services.images, about["id"].removesuffix("-raw"))
+    async with services.write(finding["id"]) as db:
+        await imaged.job_queue.discard(db, services.images, finding["id"].removesuffix("-raw"))
 
 
-async def end_image(services: Services, about: Row) -> None:
+async def end_image(services: Services, finding: Row) -> None:
     """Queue a job that rolls back an abandoned upload or resumes an image deletion."""
-    async with services.write(about["id"]) as db:
-        row = await rows.by_id(db, images.TABLE, about["id"])
-        if row is None or row["status"] != about["status"]:
+    async with services.write(finding["id"]) as db:
+        row = await rows.by_id(db, images.TABLE, finding["id"])
+        if row is None or row["status"] != finding["status"]:
             return
         kind = imaged.job_queue.REMOVE if row["status"] == "deleted" else imaged.job_queue.INTAKE
         job = imaged.job_queue.job(
@@ -204,50 +204,50 @@ async def end_image(services: Services, about: Row) -> None:
         await imaged.job_queue.add(db, services.images, job)
 
 
-async def show_port(services: Services, about: Row) -> None:
+async def show_port(services: Services, finding: Row) -> None:
     """Update a server interface from its port, or remove it if the port is deleted."""
-    async with services.write(about["server_id"]) as db:
-        await ports_changed(services.compute, db, [about["port_id"]])
+    async with services.write(finding["server_id"]) as db:
+        await ports_changed(services.compute, db, [finding["port_id"]])
 
 
-async def bind_port(services: Services, about: Row) -> None:
+async def bind_port(services: Services, finding: Row) -> None:
     """Bind an unbound port to the server that uses it."""
     compute = services.compute
-    async with services.write(about["server_id"]) as db:
-        binding = binding_of(await servers.get(db, about["server_id"]))
-        await compute.networks.bind_port(db, compute.context(), about["port_id"], binding)
+    async with services.write(finding["server_id"]) as db:
+        binding = binding_of(await servers.get(db, finding["server_id"]))
+        await compute.networks.bind_port(db, compute.context(), finding["port_id"], binding)
 
 
-async def release_port(services: Services, about: Row) -> None:
+async def release_port(services: Services, finding: Row) -> None:
     """Unbind a port from a server that does not use it."""
-    async with services.write(about["server_id"]) as db:
-        await services.compute.networks.release_port(db, about["id"], about["server_id"])
+    async with services.write(finding["server_id"]) as db:
+        await services.compute.networks.release_port(db, finding["id"], finding["server_id"])
 
 
-async def remove_retained_port(services: Services, about: Row) -> None:
+async def remove_retained_port(services: Services, finding: Row) -> None:
     """Instruct a host to remove a port that is no longer in the database."""
-    async with services.write(about["id"]) as db:
-        await services.compute.networks.remove_retained(db, about["host"], about["id"])
+    async with services.write(finding["id"]) as db:
+        await services.compute.networks.remove_retained(db, finding["host"], finding["id"])
 
 
-async def remove_port(services: Services, about: Row) -> None:
+async def remove_port(services: Services, finding: Row) -> None:
     """Delete a port that belonged to a deleted router or floating IP."""
     async with services.write() as db:
-        await services.compute.networks.delete_port(db, about["id"], about["device_id"])
+        await services.compute.networks.delete_port(db, finding["id"], finding["device_id"])
 
 
-async def drop_references_to_deleted_port(services: Services, about: Row) -> None:
+async def drop_references_to_deleted_port(services: Services, finding: Row) -> None:
     """Remove all references to a deleted port."""
     async with services.write() as db:
-        if await rows.by_id(db, ports.TABLE, about["port_id"]) is None:
-            await ports.drop(db, about["port_id"])
+        if await rows.by_id(db, ports.TABLE, finding["port_id"]) is None:
+            await ports.drop(db, finding["port_id"])
 
 
-async def delete_server(services: Services, about: Row) -> None:
+async def delete_server(services: Services, finding: Row) -> None:
     """Resume the deletion of a server."""
     compute = services.compute
-    async with services.write(about["id"]) as db:
-        row = await servers.get(db, about["id"])
+    async with services.write(finding["id"]) as db:
+        row = await servers.get(db, finding["id"])
         requester = Requester(row["project_id"], row["user_id"])
         job = Job(
             compute.new_id(), "server.delete", row["id"], requester, compute.now_us(), DELETE_S
@@ -256,22 +256,22 @@ async def delete_server(services: Services, about: Row) -> None:
         after_commit(db, "compute", compute.wake)
 
 
-async def remove_machine(services: Services, about: Row) -> None:
+async def remove_machine(services: Services, finding: Row) -> None:
     """Instruct a host to remove a guest that has no server record."""
     compute = services.compute
-    async with services.write(about["id"]) as db:
-        row = await rows.by_id(db, servers.TABLE, about["id"])
+    async with services.write(finding["id"]) as db:
+        row = await rows.by_id(db, servers.TABLE, finding["id"])
         if row is not None and not row["deleted_us"]:
-            raise Conflict("Used", f"server {about['id']} exists")
-        order = {"id": compute.new_id(), "host": about["host"], "server_id": about["id"]}
-        await rows.insert(db, sent_state.TABLE, {**order, "devices": []})
-        servers.notify_host(db, compute, about["host"])
+            raise Conflict("Used", f"server {finding['id']} exists")
+        sent_row = {"id": compute.new_id(), "host": finding["host"], "server_id": finding["id"]}
+        await rows.insert(db, sent_state.TABLE, {**sent_row, "devices": []})
+        servers.notify_host(db, compute, finding["host"])
 
 
-async def create_allocation(services: Services, about: Row) -> None:
+async def create_allocation(services: Services, finding: Row) -> None:
     """Allocate the resources of a server's flavor on its host."""
-    async with services.write(about["id"]) as db:
-        server = await servers.get(db, about["id"])
+    async with services.write(finding["id"]) as db:
+        server = await servers.get(db, finding["id"])
         host = await hosts.get_by_name(db, server["host"] or "")
         if host is not None and not await claims.get_allocations(db, server["id"]):
             needed = (await select_host.build_request_spec(db, server)).resources
@@ -284,27 +284,27 @@ async def create_allocation(services: Services, about: Row) -> None:
             )
 
 
-async def delete_allocation(services: Services, about: Row) -> None:
+async def delete_allocation(services: Services, finding: Row) -> None:
     """Release the allocation of a deleted server or finished migration."""
-    async with services.write(about["consumer_id"]) as db:
-        await claims.release(db, services.compute, about["consumer_id"])
+    async with services.write(finding["consumer_id"]) as db:
+        await claims.release(db, services.compute, finding["consumer_id"])
 
 
-async def recount_usage(services: Services, about: Row) -> None:
+async def recount_usage(services: Services, finding: Row) -> None:
     """Recompute a host's resource usage as the sum of its allocations."""
     async with services.write() as db:
-        await claims.recount(db, about["provider_id"], about["resource_class"])
+        await claims.recount(db, finding["provider_id"], finding["resource_class"])
 
 
-async def delete_job(services: Services, about: Row) -> None:
+async def delete_job(services: Services, finding: Row) -> None:
     """Delete unclaimed jobs for a resource that no longer exists."""
     async with services.write() as db:
         for queue in QUEUES:
-            same = (
-                queue.table.c.subject_id == about["subject"],
-                queue.table.c.kind == about["kind"],
+            conditions = (
+                queue.table.c.subject_id == finding["subject"],
+                queue.table.c.kind == finding["kind"],
             )
-            await rows.delete(db, queue.table, *same, queue.table.c.owner.is_(None))
+            await rows.delete(db, queue.table, *conditions, queue.table.c.owner.is_(None))
 
 
 REPAIRERS: Mapping[str, Repairer] = {

@@ -66,8 +66,8 @@ STS = Service("sts", "2011-06-15", sts.OPERATIONS)
 class QueryApi:
     """Dispatcher for the actions of one service."""
 
-    def __init__(self, authority: Authority, service: Service) -> None:
-        self._authority = authority
+    def __init__(self, identity_service: Authority, service: Service) -> None:
+        self._authority = identity_service
         self._service = service
 
     def routes(self) -> list[Route]:
@@ -90,15 +90,15 @@ class QueryApi:
         for name, value in parameters.items():
             if name not in operation.parameters and not SIGNED.fullmatch(name) and value:
                 raise not_implemented(f"The parameter {name[:80]} of {action}")
-        holder: KeyReply = call.request.context[HOLDER]
-        if not holder.identity.project_id or holder.identity.access_limited:
+        signer: KeyReply = call.request.context[HOLDER]
+        if not signer.identity.project_id or signer.identity.access_limited:
             raise QueryFault(
                 "AccessDenied", "Credentials with access rules cannot be used with this API.", 403
             )
         if self._service is IAM:
-            _authorize(call, holder, action, parameters, changes=operation.changes)
+            _authorize(call, signer, action, parameters, changes=operation.changes)
         try:
-            result = await self._done(call, operation, holder, parameters)
+            result = await self._done(call, operation, signer, parameters)
         except Fault:
             raise
         except Refused as error:
@@ -112,43 +112,43 @@ class QueryApi:
         self,
         call: ApiRequest,
         operation: Operation,
-        holder: KeyReply,
+        signer: KeyReply,
         parameters: Mapping[str, Any],
     ) -> Result:
-        authority, context = self._authority, call.request.context[CONTEXT]
-        number = holder.account_number or await self._new_number(holder.identity.project_id)
-        database = authority.database
+        identity_service, context = self._authority, call.request.context[CONTEXT]
+        account_number = signer.account_number or await self._new_number(signer.identity.project_id)
+        database = identity_service.database
         async with database.write() if operation.changes else database.read() as db:
             return await operation.handler(
-                IamRequest(authority, db, holder, number, parameters, context)
+                IamRequest(identity_service, db, signer, account_number, parameters, context)
             )
 
     async def _new_number(self, project_id: str) -> str:
         """Assign an account number, and invalidate cached keys of the account."""
         async with self._authority.database.write() as db:
-            number = await numbers.ensure_number(db, self._authority.env, project_id)
+            account_number = await numbers.ensure_number(db, self._authority.env, project_id)
             await invalidate_permissions(db, project_id, self._authority.now_us())
-        return number
+        return account_number
 
 
 def _authorize(
-    call: ApiRequest, holder: KeyReply, action: str, parameters: Mapping[str, Any], *, changes: bool
+    call: ApiRequest, signer: KeyReply, action: str, parameters: Mapping[str, Any], *, changes: bool
 ) -> None:
     """Raise QueryFault unless the caller may perform the IAM action.
 
     IAM entities outlive the key that created them, so delegated and expiring keys are rejected.
     """
-    identity = holder.identity
+    identity = signer.identity
     if action == "GetUser" and "UserName" not in parameters:
         return
-    lent = identity.trust_id or identity.application_credential_id or holder.ends_us
-    if lent or not call.is_allowed(CHANGE if changes else SHOW):
+    is_delegated = identity.trust_id or identity.application_credential_id or signer.ends_us
+    if is_delegated or not call.is_allowed(CHANGE if changes else SHOW):
         text = f"User: {identity.user_name} is not authorized to perform: iam:{action}"
         raise QueryFault("AccessDenied", text, 403)
 
 
 async def for_stack(
-    authority: Authority,
+    identity_service: Authority,
     policy: Policy,
     project_id: str,
     user_id: str,
@@ -167,35 +167,35 @@ async def for_stack(
     if not RequestContext(policy, identity).is_allowed(CHANGE if operation.changes else SHOW):
         raise Refused("AccessDenied", f"the policy does not allow iam:{action}")
     try:
-        async with authority.database.write() as db:
-            number = await numbers.ensure_number(db, authority.env, project_id)
+        async with identity_service.database.write() as db:
+            account_number = await numbers.ensure_number(db, identity_service.env, project_id)
             if action == "CreateUser":  # The account may have just received its number.
-                await invalidate_permissions(db, project_id, authority.now_us())
-            request = IamRequest(authority, db, KeyReply("", identity), number, parameters, {})
+                await invalidate_permissions(db, project_id, identity_service.now_us())
+            request = IamRequest(identity_service, db, KeyReply("", identity), account_number, parameters, {})
             return await operation.handler(request) or {}
     except Refused as error:
-        kind = NotFound if error.code == "NoSuchEntity" else Refused
-        raise kind(error.code, error.message) from None
+        error_type = NotFound if error.code == "NoSuchEntity" else Refused
+        raise error_type(error.code, error.message) from None
 
 
-def open_iam(authority: Authority, installation: Installation, config: Config) -> list[App]:
+def open_iam(identity_service: Authority, installation: Installation, config: Config) -> list[App]:
     """Return the IAM and STS applications."""
     policy = Policy(RULES, installation.policy / "iam.yaml")
-    return [create_app(authority, policy, service, api_url(config)) for service in (IAM, STS)]
+    return [create_app(identity_service, policy, service, api_url(config)) for service in (IAM, STS)]
 
 
-def create_app(authority: Authority, policy: Policy, service: Service, address: str) -> App:
+def create_app(identity_service: Authority, policy: Policy, service: Service, address: str) -> App:
     """Create the application for IAM or STS.
 
     `address` (`http://host:port`) is used in links if a request has no valid Host header.
     """
-    api = QueryApi(authority, service)
+    api = QueryApi(identity_service, service)
     return App(
-        authority.env,
+        identity_service.env,
         RouteTable(api.routes()),
         prefix=f"/{service.name}",
         policy=policy,
-        authenticate=sigv4_authenticator(authority, service.name),
+        authenticate=sigv4_authenticator(identity_service, service.name),
         address=address,
         dialect=ApiConventions(partial(query_protocol.error_response, service.namespace)),
     )

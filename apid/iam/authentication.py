@@ -27,7 +27,7 @@ HOLDER = "holder"  # Request context key for the details of the signer.
 CONTEXT = "context"  # Request context key for the values used by policy conditions.
 
 
-def sigv4_authenticator(authority: Service, service: str) -> Authenticate:
+def sigv4_authenticator(identity_service: Service, service: str) -> Authenticate:
     """Return an authenticator that parses a request's parameters and checks SigV4.
 
     `service` is the service name that the signature must be scoped to.
@@ -43,18 +43,18 @@ def sigv4_authenticator(authority: Service, service: str) -> Authenticate:
             text = f"Credential should be scoped to correct service: '{service}'."
             raise QueryFault("SignatureDoesNotMatch", text, 403)
         token = request.header("x-amz-security-token") or ""
-        holder = await get_key_holder(authority, scope[0], token)
-        if holder is None:
+        signer = await get_key_holder(identity_service, scope[0], token)
+        if signer is None:
             text = "The security token included in the request is invalid."
             raise QueryFault("InvalidClientTokenId", text, 403)
         origin = _origin_of(request)
-        await _verify(request, authorization, origin, holder.secret, authority)
-        if holder.ends_us and authority.now_us() >= holder.ends_us:
+        await _verify(request, authorization, origin, signer.secret, identity_service)
+        if signer.ends_us and identity_service.now_us() >= signer.ends_us:
             text = "The security token included in the request is expired"
             raise QueryFault("ExpiredToken", text, 403)
-        request.context[HOLDER] = holder
-        request.context[CONTEXT] = _context(request, origin, authority.now_us())
-        return holder.identity
+        request.context[HOLDER] = signer
+        request.context[CONTEXT] = _context(request, origin, identity_service.now_us())
+        return signer.identity
 
     return authenticate
 
@@ -68,7 +68,7 @@ def _origin_of(request: Request) -> Origin:
 
 
 async def _verify(
-    request: Request, authorization: str, origin: Origin, secret: str, authority: Service
+    request: Request, authorization: str, origin: Origin, secret: str, identity_service: Service
 ) -> None:
     """Store the request's parameters in its context and verify the signature.
 
@@ -82,7 +82,7 @@ async def _verify(
     headers = {
         name.decode("latin-1"): value.decode("latin-1") for name, value in request.headers.items()
     }
-    described = SignedRequest(
+    signed_request = SignedRequest(
         authorization.partition("Credential=")[2].partition("/")[0],
         signature,
         origin.host,
@@ -93,7 +93,7 @@ async def _verify(
         hashlib.sha256(raw).hexdigest(),
     )
     try:
-        ec2_signature.verify(described, secret, authority.env.wall_us() // 1_000_000)
+        ec2_signature.verify(signed_request, secret, identity_service.env.wall_us() // 1_000_000)
     except Refused as error:
         raise QueryFault("SignatureDoesNotMatch", error.message, 403) from None
 

@@ -101,8 +101,8 @@ async def show_user(request: IamRequest) -> Result:
         caller_row = await rows.by_id(request.db, TABLE, identity.user_id)
         assert caller_row is not None, "the access key belongs to this user"
         return {"User": render_entity(request, caller_row, detailed=True)}
-    person = await users.get(request.db, identity.user_id)
-    row = {**person, "kind": USER, "path": "/", "tags": {}}
+    user = await users.get(request.db, identity.user_id)
+    row = {**user, "kind": USER, "path": "/", "tags": {}}
     return {"User": render_entity(request, row)}
 
 
@@ -115,9 +115,9 @@ async def list_all(request: IamRequest, kind: str) -> Result:
         TABLE.c.lookup > page.after,
         sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix,
     )
-    following = query.order_by(TABLE.c.lookup).limit(page.size + 1)
-    page_rows, more = page.cut(await rows.fetch_all(request.db, following), "lookup")
-    return {f"{kind.capitalize()}s": [render_entity(request, row) for row in page_rows], **more}
+    page_query = query.order_by(TABLE.c.lookup).limit(page.size + 1)
+    page_rows, pagination = page.cut(await rows.fetch_all(request.db, page_query), "lookup")
+    return {f"{kind.capitalize()}s": [render_entity(request, row) for row in page_rows], **pagination}
 
 
 async def update(request: IamRequest, kind: str) -> Result:
@@ -175,16 +175,16 @@ async def tag(request: IamRequest, kind: str) -> Result:
 async def untag(request: IamRequest, kind: str) -> Result:
     """Handle UntagUser and UntagRole."""
     row, keys = await get_entity(request, kind), request.tag_keys()
-    left = {key: value for key, value in row["tags"].items() if key not in keys}
-    await rows.update(request.db, TABLE, row["id"], {"tags": left})
+    remaining_tags = {key: value for key, value in row["tags"].items() if key not in keys}
+    await rows.update(request.db, TABLE, row["id"], {"tags": remaining_tags})
     return None
 
 
 async def list_tags(request: IamRequest, kind: str) -> Result:
     """Handle ListUserTags and ListRoleTags."""
     row = await get_entity(request, kind)
-    page_tags, more = request.page().of(render_tags(row["tags"]), "Key")
-    return {"Tags": page_tags, **more}
+    page_tags, pagination = request.page().of(render_tags(row["tags"]), "Key")
+    return {"Tags": page_tags, **pagination}
 
 
 # -- groups --------------------------------------------------------------------------------------
@@ -194,12 +194,12 @@ async def get_group(request: IamRequest) -> Result:
     """Handle GetGroup, which also lists the group's members."""
     group = await get_entity(request, GROUP)
     ids = sa.select(membership.c.user_id).where(membership.c.group_id == group["id"])
-    inside = await rows.fetch_all(request.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
-    page_rows, more = request.page().of(inside, "lookup")
+    member_rows = await rows.fetch_all(request.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
+    page_rows, pagination = request.page().of(member_rows, "lookup")
     return {
         "Group": render_entity(request, group),
         "Users": [render_entity(request, row) for row in page_rows],
-        **more,
+        **pagination,
     }
 
 
@@ -208,8 +208,8 @@ async def list_groups_of(request: IamRequest) -> Result:
     user = await get_entity(request, USER)
     ids = sa.select(membership.c.group_id).where(membership.c.user_id == user["id"])
     group_rows = await rows.fetch_all(request.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
-    page_rows, more = request.page().of(group_rows, "lookup")
-    return {"Groups": [render_entity(request, row) for row in page_rows], **more}
+    page_rows, pagination = request.page().of(group_rows, "lookup")
+    return {"Groups": [render_entity(request, row) for row in page_rows], **pagination}
 
 
 async def add_user_to_group(request: IamRequest) -> Result:
@@ -266,13 +266,13 @@ def operations() -> dict[str, Operation]:
     for kind in (USER, GROUP, ROLE):
         noun = kind.capitalize()
         name = f"{noun}Name"
-        more = {USER: ("Tags",), GROUP: (), ROLE: ("Tags", *trust)}[kind]
-        table[f"Create{noun}"] = write_operation(partial(create, kind=kind), name, "Path", *more)
+        extra_parameters = {USER: ("Tags",), GROUP: (), ROLE: ("Tags", *trust)}[kind]
+        table[f"Create{noun}"] = write_operation(partial(create, kind=kind), name, "Path", *extra_parameters)
         table[f"List{noun}s"] = list_operation(partial(list_all, kind=kind), "PathPrefix")
         table[f"Delete{noun}"] = write_operation(partial(delete, kind=kind), name)
         if kind != ROLE:
-            both = (name, f"New{name}", "NewPath")
-            table[f"Update{noun}"] = write_operation(partial(update, kind=kind), *both)
+            parameter_names = (name, f"New{name}", "NewPath")
+            table[f"Update{noun}"] = write_operation(partial(update, kind=kind), *parameter_names)
         if kind != GROUP:
             table[f"Tag{noun}"] = write_operation(partial(tag, kind=kind), name, "Tags")
             table[f"Untag{noun}"] = write_operation(partial(untag, kind=kind), name, "TagKeys")

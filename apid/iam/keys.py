@@ -82,8 +82,8 @@ async def list_all(request: IamRequest) -> Result:
     """Handle ListAccessKeys."""
     user = await _user(request)
     all_keys = [_render_key(user, row) for row in await _keys(request, user)]
-    page_keys, more = request.page().of(all_keys, "AccessKeyId")
-    return {"AccessKeyMetadata": page_keys, **more}
+    page_keys, pagination = request.page().of(all_keys, "AccessKeyId")
+    return {"AccessKeyMetadata": page_keys, **pagination}
 
 
 async def _get_key(request: IamRequest) -> Row:

@@ -84,20 +84,20 @@ def _render_policy(
 
     If `detailed` is true, include its description and tags.
     """
-    is_own = "path" in row
+    is_customer_managed = "path" in row
     rendered = {
         "PolicyName": row["name"],
         "PolicyId": row["id"],
         "Arn": policy_arn(request.number, row),
-        "Path": row["path"] if is_own else "/",
-        "DefaultVersionId": f"v{row['default_version'] if is_own else 1}",
+        "Path": row["path"] if is_customer_managed else "/",
+        "DefaultVersionId": f"v{row['default_version'] if is_customer_managed else 1}",
         "AttachmentCount": count,
         "PermissionsBoundaryUsageCount": 0,
         "IsAttachable": True,
-        "CreateDate": format_time(row["created_us"] if is_own else 0),
-        "UpdateDate": format_time(row["updated_us"] if is_own else 0),
+        "CreateDate": format_time(row["created_us"] if is_customer_managed else 0),
+        "UpdateDate": format_time(row["updated_us"] if is_customer_managed else 0),
     }
-    if detailed and is_own:
+    if detailed and is_customer_managed:
         rendered["Description"] = row["description"] or None
         rendered["Tags"] = render_tags(row["tags"]) or None
     return rendered
@@ -139,17 +139,17 @@ async def list_all(request: IamRequest) -> Result:
     policy_rows: list[Row] = []
     if scope != "AWS":
         query = sa.select(TABLE).where(TABLE.c.project_id == request.project_id)
-        fitting = query.where(sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix)
-        policy_rows += await rows.fetch_all(request.db, fitting)
+        matching = query.where(sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix)
+        policy_rows += await rows.fetch_all(request.db, matching)
     if scope != "Local" and prefix == "/":
         policy_rows += [{**_built_in(name), "lookup": name.lower()} for name in policies.BUILT_IN]
     counts = await policies.attachment_counts(request.db, request.project_id)
     if request.flag("OnlyAttached"):
         policy_rows = [row for row in policy_rows if row["id"] in counts]
-    page_rows, more = page.of(policy_rows, "lookup")
+    page_rows, pagination = page.of(policy_rows, "lookup")
     return {
         "Policies": [_render_policy(request, row, counts.get(row["id"], 0)) for row in page_rows],
-        **more,
+        **pagination,
     }
 
 
@@ -169,16 +169,16 @@ async def tag(request: IamRequest) -> Result:
 async def untag(request: IamRequest) -> Result:
     """Handle UntagPolicy."""
     row, keys = await _get_mutable_policy(request), request.tag_keys()
-    left = {key: value for key, value in row["tags"].items() if key not in keys}
-    await rows.update(request.db, TABLE, row["id"], {"tags": left})
+    remaining_tags = {key: value for key, value in row["tags"].items() if key not in keys}
+    await rows.update(request.db, TABLE, row["id"], {"tags": remaining_tags})
     return None
 
 
 async def list_tags(request: IamRequest) -> Result:
     """Handle ListPolicyTags."""
     row = await _get_policy(request)
-    page_tags, more = request.page().of(render_tags(row.get("tags", {})), "Key")
-    return {"Tags": page_tags, **more}
+    page_tags, pagination = request.page().of(render_tags(row.get("tags", {})), "Key")
+    return {"Tags": page_tags, **pagination}
 
 
 # -- versions ------------------------------------------------------------------------------------
@@ -244,33 +244,33 @@ async def delete_version(request: IamRequest) -> Result:
 
 async def attach(request: IamRequest, kind: str) -> Result:
     """Handle AttachUserPolicy, AttachGroupPolicy and AttachRolePolicy."""
-    holder, row = await get_entity(request, kind), await _get_policy(request)
-    await policies.attach(request.db, request.authority, holder, row["id"])
-    await check_together(request, holder)
+    entity, row = await get_entity(request, kind), await _get_policy(request)
+    await policies.attach(request.db, request.authority, entity, row["id"])
+    await check_together(request, entity)
     return None
 
 
 async def detach(request: IamRequest, kind: str) -> Result:
     """Handle DetachUserPolicy, DetachGroupPolicy and DetachRolePolicy."""
-    holder, row = await get_entity(request, kind), await _get_policy(request)
-    await policies.detach(request.db, request.authority, holder, row["id"])
+    entity, row = await get_entity(request, kind), await _get_policy(request)
+    await policies.detach(request.db, request.authority, entity, row["id"])
     return None
 
 
 async def list_attached(request: IamRequest, kind: str) -> Result:
     """Handle ListAttachedUserPolicies and its group and role equivalents."""
-    holder, prefix = await get_entity(request, kind), request.text("PathPrefix", PATH_PREFIX, "/")
+    entity, prefix = await get_entity(request, kind), request.text("PathPrefix", PATH_PREFIX, "/")
     policy_rows = [
         row
-        for row in await policies.attached(request.db, holder)
+        for row in await policies.attached(request.db, entity)
         if row.get("path", "/").startswith(prefix)
     ]
-    page_rows, more = request.page().of(policy_rows)
+    page_rows, pagination = request.page().of(policy_rows)
     rendered = [
         {"PolicyName": row["name"], "PolicyArn": policy_arn(request.number, row)}
         for row in page_rows
     ]
-    return {"AttachedPolicies": rendered, **more}
+    return {"AttachedPolicies": rendered, **pagination}
 
 
 async def list_holders(request: IamRequest) -> Result:
@@ -282,7 +282,7 @@ async def list_holders(request: IamRequest) -> Result:
     entity_rows = await policies.attached_entities(request.db, request.project_id, row["id"])
     if "EntityFilter" in request.parameters:
         entity_rows = [entity for entity in entity_rows if entity["kind"] == entity_filter.lower()]
-    page_rows, more = request.page().of(entity_rows, "id")
+    page_rows, pagination = request.page().of(entity_rows, "id")
     rendered: dict[str, Any] = {}
     for kind in (GROUP, USER, ROLE):
         noun = kind.capitalize()
@@ -291,23 +291,23 @@ async def list_holders(request: IamRequest) -> Result:
             for entity in page_rows
             if entity["kind"] == kind
         ]
-    return {**rendered, **more}
+    return {**rendered, **pagination}
 
 
 async def put(request: IamRequest, kind: str) -> Result:
     """Handle PutUserPolicy, PutGroupPolicy and PutRolePolicy."""
-    holder, name = await get_entity(request, kind), request.text("PolicyName", NAME)
-    await policies.put_inline(request.db, request.authority, holder, name, request.policy())
-    await check_together(request, holder)
+    entity, name = await get_entity(request, kind), request.text("PolicyName", NAME)
+    await policies.put_inline(request.db, request.authority, entity, name, request.policy())
+    await check_together(request, entity)
     return None
 
 
 async def show_inline(request: IamRequest, kind: str) -> Result:
     """Handle GetUserPolicy, GetGroupPolicy and GetRolePolicy."""
-    holder, name = await get_entity(request, kind), request.text("PolicyName", NAME)
-    row = await policies.get_inline(request.db, holder, name)
+    entity, name = await get_entity(request, kind), request.text("PolicyName", NAME)
+    row = await policies.get_inline(request.db, entity, name)
     return {
-        f"{kind.capitalize()}Name": holder["name"],
+        f"{kind.capitalize()}Name": entity["name"],
         "PolicyName": row["name"],
         "PolicyDocument": render_document(row["document"]),
     }
@@ -316,14 +316,14 @@ async def show_inline(request: IamRequest, kind: str) -> Result:
 async def list_inline(request: IamRequest, kind: str) -> Result:
     """Handle ListUserPolicies, ListGroupPolicies and ListRolePolicies."""
     policy_rows = await policies.inline(request.db, await get_entity(request, kind))
-    page_rows, more = request.page().of(policy_rows)
-    return {"PolicyNames": [row["name"] for row in page_rows], **more}
+    page_rows, pagination = request.page().of(policy_rows)
+    return {"PolicyNames": [row["name"] for row in page_rows], **pagination}
 
 
 async def delete_inline(request: IamRequest, kind: str) -> Result:
     """Handle DeleteUserPolicy, DeleteGroupPolicy and DeleteRolePolicy."""
-    holder, name = await get_entity(request, kind), request.text("PolicyName", NAME)
-    await policies.delete_inline(request.db, request.authority, holder, name)
+    entity, name = await get_entity(request, kind), request.text("PolicyName", NAME)
+    await policies.delete_inline(request.db, request.authority, entity, name)
     return None
 
 
@@ -352,16 +352,16 @@ def operations() -> dict[str, Operation]:
     for kind in (USER, GROUP, ROLE):
         noun = kind.capitalize()
         name = f"{noun}Name"
-        both = (name, "PolicyName")
+        inline_parameters = (name, "PolicyName")
         table |= {
             f"Attach{noun}Policy": write_operation(partial(attach, kind=kind), name, "PolicyArn"),
             f"Detach{noun}Policy": write_operation(partial(detach, kind=kind), name, "PolicyArn"),
             f"ListAttached{noun}Policies": list_operation(
                 partial(list_attached, kind=kind), name, "PathPrefix"
             ),
-            f"Put{noun}Policy": write_operation(partial(put, kind=kind), *both, "PolicyDocument"),
-            f"Get{noun}Policy": read_operation(partial(show_inline, kind=kind), *both),
+            f"Put{noun}Policy": write_operation(partial(put, kind=kind), *inline_parameters, "PolicyDocument"),
+            f"Get{noun}Policy": read_operation(partial(show_inline, kind=kind), *inline_parameters),
             f"List{noun}Policies": list_operation(partial(list_inline, kind=kind), name),
-            f"Delete{noun}Policy": write_operation(partial(delete_inline, kind=kind), *both),
+            f"Delete{noun}Policy": write_operation(partial(delete_inline, kind=kind), *inline_parameters),
         }
     return table

@@ -84,12 +84,12 @@ class IamRequest(NamedTuple):
         """The ID of the account's project."""
         return self.holder.identity.project_id
 
-    def text(self, name: str, form: re.Pattern[str], default: str | None = None) -> str:
-        """Return a parameter that must match the pattern `form`, or raise QueryFault."""
+    def text(self, name: str, pattern: re.Pattern[str], default: str | None = None) -> str:
+        """Return a parameter that must match the pattern `pattern`, or raise QueryFault."""
         value = self.parameters.get(name, default)
         if value is None:
             raise invalid(f"{name} must not be null")
-        if not isinstance(value, str) or form.fullmatch(value) is None:
+        if not isinstance(value, str) or pattern.fullmatch(value) is None:
             raise invalid(f"The specified value for {name} is invalid: {str(value)[:100]}")
         return value
 
@@ -100,11 +100,11 @@ class IamRequest(NamedTuple):
             raise invalid(f"{name} must have length less than or equal to {chars_max}")
         return value
 
-    def integer(self, name: str, default: int, least: int, most: int) -> int:
+    def integer(self, name: str, default: int, minimum: int, maximum: int) -> int:
         """Return an integer parameter within the given bounds, or raise QueryFault."""
         value = int(self.text(name, NUMBER, str(default)))
-        if not least <= value <= most:
-            raise invalid(f"{name} must be between {least} and {most}")
+        if not minimum <= value <= maximum:
+            raise invalid(f"{name} must be between {minimum} and {maximum}")
         return value
 
     def flag(self, name: str, *, default: bool = False) -> bool:
@@ -179,25 +179,25 @@ def _read(parse: Callable[[Any], Any], value: object) -> None:
         raise QueryFault("MalformedPolicyDocument", error.message) from None
 
 
-async def check_together(request: IamRequest, holder: Row) -> None:
+async def check_together(request: IamRequest, entity: Row) -> None:
     """Check that an entity's combined policies can be evaluated on each request.
 
     Raises:
         Refused: The policies of the user, group or role exceed the limit (LimitExceeded).
     """
     try:
-        joined(await policies.documents(request.db, holder))
+        joined(await policies.documents(request.db, entity))
     except Refused as error:
         raise Refused("LimitExceeded", error.message) from None
 
 
-def merged(tags: Mapping[str, str], more: Mapping[str, str]) -> dict[str, str]:
-    """Return `tags` updated with `more`.
+def merged(tags: Mapping[str, str], new_tags: Mapping[str, str]) -> dict[str, str]:
+    """Return `tags` updated with `new_tags`.
 
     Raises:
         Refused: The result has too many tags (LimitExceeded).
     """
-    combined = {**tags, **more}
+    combined = {**tags, **new_tags}
     if len(combined) > TAGS_MAX:
         raise Refused("LimitExceeded", f"Cannot exceed quota for tags: {TAGS_MAX}")
     return combined

@@ -107,8 +107,8 @@ async def assume_role(request: IamRequest) -> Result:
         )
         raise QueryFault("AccessDenied", message, 403)
     is_chained = bool(request.holder.role)
-    longest = min(role["session_max_s"], CHAINED_MAX_S) if is_chained else role["session_max_s"]
-    seconds = request.integer("DurationSeconds", min(ROLE_S, longest), LEAST_S, longest)
+    max_s = min(role["session_max_s"], CHAINED_MAX_S) if is_chained else role["session_max_s"]
+    seconds = request.integer("DurationSeconds", min(ROLE_S, max_s), LEAST_S, max_s)
     issued = sessions.issue_session(
         request.authority,
         request.holder.identity.access_key,

@@ -103,13 +103,13 @@ def health(live: ClusterState | None) -> dict[str, Any]:
         row[0] += lag.missing
         row[1] += lag.missing_bytes
     failed = [names[device] for device in sorted(live.failed) if device in names]
-    learning = [names[device] for device, doubt in live.doubts.items() if doubt and device in names]
+    resyncing = [names[device] for device, doubt in live.doubts.items() if doubt and device in names]
     return {
         "running": True,
         "joint": live.epoch.joint,
         "silent": [names[device] for device in state.silent],
         "failed": failed,
-        "learning": learning,
+        "learning": resyncing,
         "stray_pieces": state.stray_pieces,
         "stray_bytes": state.stray_bytes,
         "stray_registers": state.stray_registers,
@@ -118,7 +118,7 @@ def health(live: ClusterState | None) -> dict[str, Any]:
             for device, row in sorted(by_device.items())
         ],
         "partitions_lagging": len({(lag.policy, lag.partition) for lag in state.lagging}),
-        "replicated": state.settled and not (state.silent or failed or learning),
+        "replicated": state.settled and not (state.silent or failed or resyncing),
         "repair_bytes_s": round(live.repair_bytes_s),
         "replicated_in_s": (
             round(state.missing_bytes / live.repair_bytes_s) if live.repair_bytes_s else None

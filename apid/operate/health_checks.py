@@ -87,7 +87,7 @@ def process_finding(row: dict[str, Any]) -> Finding:
 
     Processes that start-up does not wait for start after the others. Pure.
     """
-    name, times = row["name"], row["restarts"]
+    name, restart_count = row["name"], row["restarts"]
     if not row["pid"]:
         return Finding(name, True, "is about to start", note=True)
     if row.get("waiting_for"):
@@ -96,7 +96,7 @@ def process_finding(row: dict[str, Any]) -> Finding:
         return Finding(name, True, "is starting", note=True)
     if row.get("silent"):
         return Finding(name, False, advice(name, row["pid"]))
-    restarts = f", restarted {times} time{'s' * (times != 1)}" if times else ""
+    restarts = f", restarted {restart_count} time{'s' * (restart_count != 1)}" if restart_count else ""
     text = "serves" if row["ready"] else f"is not ready; see `ringstack logs {name}`"
     return Finding(name, bool(row["ready"]), text + restarts)
 
@@ -193,7 +193,7 @@ def faults_of(agents: list[dict[str, Any]]) -> list[Finding]:
 async def devices(
     env: Env,
     installation: Installation,
-    answer_s: float = RESPONSE_TIMEOUT_S,
+    timeout_s: float = RESPONSE_TIMEOUT_S,
     *,
     only: Collection[str] | None = None,
 ) -> list[Finding]:
@@ -203,7 +203,7 @@ async def devices(
         paths = paths_by_daemon.setdefault(objectd_name(device.address), {})
         paths[device.name] = installation.device_path(device.path)
     queries = (
-        _devices_of(env, installation, name, paths_by_daemon[name], answer_s)
+        _devices_of(env, installation, name, paths_by_daemon[name], timeout_s)
         for name in sorted(paths_by_daemon)
         if only is None or name in only
     )
@@ -211,7 +211,7 @@ async def devices(
 
 
 async def _devices_of(
-    env: Env, installation: Installation, name: str, paths: dict[str, Path], answer_s: float
+    env: Env, installation: Installation, name: str, paths: dict[str, Path], timeout_s: float
 ) -> list[Finding]:
     """Query one storage daemon and return findings for its devices.
 
@@ -219,8 +219,8 @@ async def _devices_of(
     """
     link = Link(env, installation.socket(name), installation.secrets().cluster_key)
     try:
-        async with asyncio.timeout(answer_s):
-            await link.wait_up(answer_s)
+        async with asyncio.timeout(timeout_s):
+            await link.wait_up(timeout_s)
             frame = await link.ask(wire.STATUS, 0, b"")
     except TimeoutError:
         frame = None

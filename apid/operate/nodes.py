@@ -21,7 +21,7 @@ RESPONSE_TIMEOUT_S = 3.0
 
 
 async def node_statuses(
-    env: Env, installation: Installation, roster: Membership
+    env: Env, installation: Installation, membership: Membership
 ) -> list[dict[str, Any]]:
     """Query each node for the versions of its newest ring and membership list."""
     trust = Trust(installation.identity)
@@ -32,12 +32,12 @@ async def node_statuses(
 
     async def query_member(member: Member) -> dict[str, Any]:
         link = Link(env, member.address, key, trust=trust)
-        standing = None
+        status = None
         try:
             if await link.wait_up(RESPONSE_TIMEOUT_S):
-                standing = wire.decode(await call_node(link, wire.STATUS), wire.NodeStatus)
+                status = wire.decode(await call_node(link, wire.STATUS), wire.NodeStatus)
         except RingstackError:
-            standing = None
+            status = None
         finally:
             link.close()
         return {
@@ -46,14 +46,14 @@ async def node_statuses(
             "region": member.ring_region,
             "zone": member.zone,
             "devices": 0 if epoch is None else len(devices_of(epoch.devices, member.name)),
-            "keeper": member.name == roster.keeper,
+            "keeper": member.name == membership.keeper,
             "lost": member.name in lost,
-            "up": standing is not None,
-            "ring": None if standing is None else standing.ring,
-            "list": None if standing is None else standing.roster,
+            "up": status is not None,
+            "ring": None if status is None else status.ring,
+            "list": None if status is None else status.roster,
         }
 
-    return list(await asyncio.gather(*(query_member(member) for member in roster.members)))
+    return list(await asyncio.gather(*(query_member(member) for member in membership.members)))
 
 
 async def of_cloud(env: Env, installation: Installation) -> list[dict[str, Any]]:

@@ -66,13 +66,13 @@ def processes(installation: Installation) -> list[dict[str, Any]]:
 def helpers_of(installation: Installation) -> list[tuple[str, int]]:
     """Return the name and PID of each helper program that this cloud's agents run."""
     helpers: dict[int, tuple[str, int]] = {}  # Name and parent PID, by PID.
-    below = bytes(installation.data) + b"/"
+    data_prefix = bytes(installation.data) + b"/"
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             try:
-                words = (entry / "cmdline").read_bytes().split(b"\0")
-                name = Path(words[0].decode(errors="replace")).name
-                if name in HELPERS and any(word.startswith(below) for word in words):
+                arguments = (entry / "cmdline").read_bytes().split(b"\0")
+                name = Path(arguments[0].decode(errors="replace")).name
+                if name in HELPERS and any(word.startswith(data_prefix) for word in arguments):
                     parent = (entry / "stat").read_bytes().rpartition(b") ")[2].split()[1]
                     helpers[int(entry.name)] = name, int(parent)
             except OSError:

@@ -43,15 +43,15 @@ async def sample_cluster(cluster: Cluster, *, hurried: bool = False) -> ClusterS
     return ClusterState(epoch, tables, measure(epoch, tables), doubts, statuses)
 
 
-async def sample_twice(cluster: Cluster, between_s: float = TIMED_S) -> ClusterState:
+async def sample_twice(cluster: Cluster, interval_s: float = TIMED_S) -> ClusterState:
     """Return the cluster state, sampling twice if needed to measure the repair rate."""
     live = await sample_cluster(cluster)
     if not live.state.missing_bytes:
         return live
-    await asyncio.sleep(between_s)
+    await asyncio.sleep(interval_s)
     later = await sample_cluster(cluster)
-    done = live.state.missing_bytes - later.state.missing_bytes
-    return later._replace(repair_bytes_s=max(0.0, done / between_s))
+    repaired_bytes = live.state.missing_bytes - later.state.missing_bytes
+    return later._replace(repair_bytes_s=max(0.0, repaired_bytes / interval_s))
 
 
 async def quorum_status(cluster: Cluster) -> QuorumStatus:

@@ -65,19 +65,19 @@ class RingApi:
         self._service = service
 
     def routes(self) -> list[Route]:
-        top, device = "/v1/ring", "/v1/ring/devices/{device}"
+        base, device = "/v1/ring", "/v1/ring/devices/{device}"
         stage, apply = rules.STAGE, rules.APPLY
         return [
-            Route("GET", top, rules.READ, self.show),
-            Route("POST", f"{top}/devices", stage, self.add, 201, ADD_SCHEMA),
+            Route("GET", base, rules.READ, self.show),
+            Route("POST", f"{base}/devices", stage, self.add, 201, ADD_SCHEMA),
             Route("PATCH", device, stage, self.set_weight, 204, WEIGHT_SCHEMA),
             Route("DELETE", device, stage, self.remove, 204),
             Route("POST", f"{device}/replace", stage, self.replace, 201, REPLACE_SCHEMA),
-            Route("GET", f"{top}/plan", rules.READ, self.plan),
-            Route("DELETE", f"{top}/plan", stage, self.discard_staged, 204),
-            Route("POST", f"{top}/apply", apply, self.apply, 202, APPLY_SCHEMA),
-            Route("POST", f"{top}/abort", apply, self.abort, 202),
-            Route("PUT", f"{top}/throttle", apply, self.throttle, 200, THROTTLE_SCHEMA),
+            Route("GET", f"{base}/plan", rules.READ, self.plan),
+            Route("DELETE", f"{base}/plan", stage, self.discard_staged, 204),
+            Route("POST", f"{base}/apply", apply, self.apply, 202, APPLY_SCHEMA),
+            Route("POST", f"{base}/abort", apply, self.abort, 202),
+            Route("PUT", f"{base}/throttle", apply, self.throttle, 200, THROTTLE_SCHEMA),
         ]
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -90,19 +90,19 @@ class RingApi:
 
     async def report(self, call: ApiRequest) -> dict[str, Any]:
         """Build the ring report that `show` returns."""
-        sight: RingSnapshot = await self._service.ring.get()
+        snapshot: RingSnapshot = await self._service.ring.get()
         throttle = self._service.store.throttle()
-        body = report(sight.live, sight.moving) | {
-            "looked_us": sight.sampled_us,
-            "change": change_of(sight.goal, sight.stand, throttle),
-            "staged": sight.staged,
+        body = report(snapshot.live, snapshot.moving) | {
+            "looked_us": snapshot.sampled_us,
+            "change": change_of(snapshot.goal, snapshot.stand, throttle),
+            "staged": snapshot.staged,
         }
         body["space"] |= await self._service.space.get()
         slices = call.query.get("slices")
         if slices:
             if not slices.isdecimal() or not 0 < int(slices[:9]) <= SLICES_MAX:
                 raise bad_request(f"slices must be a number from 1 to {SLICES_MAX}")
-            body["places"] = places(sight.live, sight.moving, int(slices))
+            body["places"] = places(snapshot.live, snapshot.moving, int(slices))
         return body
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
@@ -137,11 +137,11 @@ class RingApi:
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Stage an empty device as the replacement for a lost one."""
         call.allow()
-        voices = await quorum_status(self._service.cluster)
+        quorum = await quorum_status(self._service.cluster)
         device, accept_loss = call.variables["device"], bool(call.body.get("accept_loss"))
         number = await self._service.change_ring(
             lambda: ring_change.replace_device(
-                self._service.installation, device, voices, accept_loss=accept_loss
+                self._service.installation, device, quorum, accept_loss=accept_loss
             )
         )
         return {"device": {"id": number}}
@@ -205,23 +205,23 @@ class RingApi:
 
 
 def change_of(
-    goal: Goal | None, stand: RebalanceProgress | None, throttle: Throttle
+    goal: Goal | None, progress: RebalanceProgress | None, throttle: Throttle
 ) -> dict[str, Any] | None:
     """Render the progress of a ring change, or return None if there is no change.
 
     A copy is one replica of a partition. Pure.
     """
-    if stand is None:
+    if progress is None:
         return None
-    planned = goal.planned_parts if goal is not None else stand.left_parts
+    planned = goal.planned_parts if goal is not None else progress.left_parts
     return {
         "back": goal is not None and goal.back,
         "began_us": goal.began_us if goal is not None else None,
-        "copies": max(planned, stand.left_parts),
-        "copies_left": stand.left_parts,
-        "left_bytes": stand.left_bytes,
-        "rate_bytes_s": round(stand.rate_bytes_s),
-        "left_s": None if stand.left_s is None else round(stand.left_s),
+        "copies": max(planned, progress.left_parts),
+        "copies_left": progress.left_parts,
+        "left_bytes": progress.left_bytes,
+        "rate_bytes_s": round(progress.rate_bytes_s),
+        "left_s": None if progress.left_s is None else round(progress.left_s),
         "paused": throttle.paused,
         "limit_bytes_s": throttle.rate_bytes_s,
     }

@@ -211,7 +211,7 @@ def remove_device(installation: Installation, device: str) -> None:
 
 
 def replace_device(
-    installation: Installation, device: str, voices: QuorumStatus, *, accept_loss: bool
+    installation: Installation, device: str, quorum: QuorumStatus, *, accept_loss: bool
 ) -> int:
     """Stage an empty replacement for a lost device, and return the new device ID.
 
@@ -227,29 +227,29 @@ def replace_device(
         old = next((candidate for candidate in draft.devices if candidate.id == old_id), None)
         if old is None:
             raise NotFound("UnknownDevice", f"there is no device {device}")
-        _check_lost(installation, old, voices)
+        _check_lost(installation, old, quorum)
         number = _next_id(draft, current)
         new = dataclasses.replace(old, id=number, name=f"device-{number}")
         draft = draft.without_device(old_id).with_device(new)
-        gone = {old_id, *(voices.silent - {remaining.id for remaining in draft.devices})}
-        label = f"device {', '.join(map(str, sorted(gone)))}"
-        store.declare_lost(gone, label, doubtful=voices.doubtful, accept_loss=accept_loss)
+        lost_ids = {old_id, *(quorum.silent - {remaining.id for remaining in draft.devices})}
+        label = f"device {', '.join(map(str, sorted(lost_ids)))}"
+        store.declare_lost(lost_ids, label, doubtful=quorum.doubtful, accept_loss=accept_loss)
         store.write_draft(draft)
     return number
 
 
-def _check_lost(installation: Installation, device: Device, voices: QuorumStatus) -> None:
+def _check_lost(installation: Installation, device: Device, quorum: QuorumStatus) -> None:
     """Raise Conflict if the device still serves or still occupies its directory.
 
     The replacement cannot start until the old device is gone, so the change would stall.
     """
-    other_way = (
+    alternative = (
         f"use `ringstack ring add` and `ringstack ring remove {device.id}` to replace it "
         "without losing a replica"
     )
-    if device.id in voices.serving:
+    if device.id in quorum.serving:
         raise Conflict(
-            "NotLost", f"device {device.id} still serves requests, so it is not lost: {other_way}"
+            "NotLost", f"device {device.id} still serves requests, so it is not lost: {alternative}"
         )
     if installation.exists and device.node == installation.config().node:
         directory = installation.device_path(device.path)
@@ -257,7 +257,7 @@ def _check_lost(installation: Installation, device: Device, voices: QuorumStatus
             raise Conflict(
                 "NotLost",
                 f"{directory} still holds a device, but a new device needs an empty "
-                f"directory: mount the new disk there first. Or {other_way}",
+                f"directory: mount the new disk there first. Or {alternative}",
             )
 
 
@@ -320,16 +320,16 @@ def apply(
                 "the staged ring changes differ from the plan you reviewed: run `ringstack "
                 "ring plan` again",
             )
-        current, under_way = planned.current, store.goal()
-        if under_way is not None and under_way.draft == planned.draft:
+        current, active_goal = planned.current, store.goal()
+        if active_goal is not None and active_goal.draft == planned.draft:
             return planned._replace(moving=True)
         store.write_draft(planned.draft)
-        moves = planned.plan.parts or under_way is not None or _leaves_out(current, planned.changes)
+        moves = planned.plan.parts or active_goal is not None or _leaves_out(current, planned.changes)
         if moves and current is not None and _holds_data(installation, current):
-            moved = planned.plan.bytes or 0
+            planned_bytes = planned.plan.bytes or 0
             # A rollback returns to the ring from before the first of the unfinished applies.
-            before = current.number if under_way is None else under_way.from_epoch
-            store.write_goal(Goal(planned.draft, now_us, before, planned.plan.parts, moved))
+            before = current.number if active_goal is None else active_goal.from_epoch
+            store.write_goal(Goal(planned.draft, now_us, before, planned.plan.parts, planned_bytes))
             return planned._replace(moving=True)
         for change in planned.changes:  # These changes move no stored data.
             if change.joint is not None:
@@ -346,8 +346,8 @@ def _leaves_out(current: Epoch | None, changes: Sequence[Change]) -> bool:
     """
     if current is None or not changes:
         return False
-    left = {device.id for device in changes[-1].epoch.devices}
-    return any(device.id not in left for device in current.devices)
+    remaining_ids = {device.id for device in changes[-1].epoch.devices}
+    return any(device.id not in remaining_ids for device in current.devices)
 
 
 def build_changes(draft: Draft, current: Epoch | None) -> list[Change]:

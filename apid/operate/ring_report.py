@@ -46,14 +46,14 @@ def missing(live: ClusterState, moving: Moving) -> Copies:
     epoch = live.epoch
     width = width_of(epoch)
     copies = {(lag.partition, lag.device) for lag in live.state.lagging}
-    away = {*live.state.silent, *live.failed}
+    unavailable = {*live.state.silent, *live.failed}
     for partition, device in moving.now & copies:
         source = epoch.source(partition, width)
-        if source is None or source.device.id not in away:
+        if source is None or source.device.id not in unavailable:
             copies.discard((partition, device))
-    for partition in range(epoch.part_count) if away else ():
-        homes = epoch.primaries(partition, width)
-        copies |= {(partition, primary.id) for primary in homes if primary.id in away}
+    for partition in range(epoch.part_count) if unavailable else ():
+        primaries = epoch.primaries(partition, width)
+        copies |= {(partition, primary.id) for primary in primaries if primary.id in unavailable}
     return frozenset(copies)
 
 
@@ -62,11 +62,11 @@ def report(live: ClusterState, moving: Moving) -> dict[str, Any]:
     epoch, lost = live.epoch, missing(live, moving)
     width = width_of(epoch)
     partition_counts = Counter(epoch.tables[width])
-    homes = {device.id: partition_counts[index] for index, device in enumerate(epoch.devices)}
+    assigned = {device.id: partition_counts[index] for index, device in enumerate(epoch.devices)}
     arriving = Counter(device for _, device in moving.now)
     arriving.update(target for _, _, target in moving.later)
     leaving = Counter(source for _, source, _ in moving.later)
-    lacking = Counter(partition for partition, _ in lost)
+    missing_by_partition = Counter(partition for partition, _ in lost)
     disks = disks_of(epoch.devices, live.statuses)
     return {
         "epoch": epoch.number,
@@ -90,7 +90,7 @@ def report(live: ClusterState, moving: Moving) -> dict[str, Any]:
                 "node": ring_device.node,
                 "path": ring_device.path,
                 "weight": ring_device.weight,
-                "partitions": homes[ring_device.id],
+                "partitions": assigned[ring_device.id],
                 "missing": sum(device == ring_device.id for _, device in lost),
                 "arriving": arriving[ring_device.id],
                 "leaving": leaving[ring_device.id],
@@ -98,8 +98,8 @@ def report(live: ClusterState, moving: Moving) -> dict[str, Any]:
             }
             for ring_device in epoch.devices
         ],
-        "missing": len(lacking),
-        "out_of_reach": sum((width - count) * 2 <= width for count in lacking.values()),
+        "missing": len(missing_by_partition),
+        "out_of_reach": sum((width - count) * 2 <= width for count in missing_by_partition.values()),
         "space": dict(zip(("used_bytes", "free_bytes"), space_of(live), strict=True)),
         "health": health(live),
     }
@@ -123,8 +123,8 @@ def disks_of(devices: Iterable[Device], statuses: Mapping[int, DeviceStatus]) ->
         status = statuses.get(device.id)
         if status is None:
             continue
-        alone = 0 if status.file_system else 1 + device.id
-        key = (device.node, status.file_system, alone)
+        unshared_id = 0 if status.file_system else 1 + device.id
+        key = (device.node, status.file_system, unshared_id)
         disks[device.id] = key, free.setdefault(key, status.free_bytes)
     return disks
 
@@ -137,8 +137,8 @@ def _numbers(device: Device, live: ClusterState, disks: Mapping[int, Disk]) -> d
     status = live.statuses.get(device.id)
     if status is None:
         return {"state": "silent", "used_bytes": 0, "free_bytes": 0, "disk_bytes": 0}
-    beside = [device_id for device_id, disk in disks.items() if disk == disks[device.id]]
-    used = sum(live.statuses[device_id].log_bytes for device_id in beside)
+    same_disk = [device_id for device_id, disk in disks.items() if disk == disks[device.id]]
+    used = sum(live.statuses[device_id].log_bytes for device_id in same_disk)
     states = (
         ("silent", device.id in live.state.silent),
         ("failed", not status.writable),
@@ -147,7 +147,7 @@ def _numbers(device: Device, live: ClusterState, disks: Mapping[int, Disk]) -> d
         ("good", True),
     )
     return {
-        "state": next(name for name, holds in states if holds),
+        "state": next(name for name, applies in states if applies),
         "used_bytes": status.log_bytes,
         "free_bytes": disks[device.id][1],
         "disk_bytes": used + disks[device.id][1],
@@ -166,8 +166,8 @@ def places(live: ClusterState, moving: Moving, slices: int) -> dict[str, Any]:
     width = width_of(epoch)
     rows: list[list[int]] = [[] for _ in range(width)]
     for partition in range(0, epoch.part_count, each):
-        homes = sorted(epoch.primaries(partition, width), key=_location_key)
-        for row, device in zip(rows, homes, strict=True):
+        primaries = sorted(epoch.primaries(partition, width), key=_location_key)
+        for row, device in zip(rows, primaries, strict=True):
             row.append(device.id)
     marks = {
         "missing": missing(live, moving),
@@ -195,10 +195,10 @@ def _marked(epoch: Epoch, copies: Collection[tuple[int, int]], width: int, each:
     cells = set()
     for partition, device in copies:
         if few or partition % each == 0:
-            homes = sorted(epoch.primaries(partition, width), key=_location_key)
+            primaries = sorted(epoch.primaries(partition, width), key=_location_key)
             cells |= {
                 (row, partition // each)
-                for row, primary in enumerate(homes)
+                for row, primary in enumerate(primaries)
                 if primary.id == device
             }
     return sorted(cells)

@@ -95,15 +95,15 @@ class Service:
         self.nodes = TtlCache(lambda: of_cloud(env, installation), FINDINGS_FRESH_S)
         self.slow = TtlCache(self._read_logs, FINDINGS_FRESH_S)
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run(self, function: Callable[[], T]) -> T:
         """Run blocking work in a thread, converting rejections to a Fault."""
         with as_faults():
-            return await self.env.offload(work)
+            return await self.env.offload(function)
 
-    async def change_ring(self, work: Callable[[], T]) -> T:
+    async def change_ring(self, function: Callable[[], T]) -> T:
         """Run a blocking ring change and invalidate the cached ring snapshot."""
         try:
-            return await self.run(work)
+            return await self.run(function)
         finally:
             self.ring.invalidate()
 
@@ -113,17 +113,17 @@ class Service:
         No sample is taken while a disk is unavailable, because it would appear empty.
         """
         points = await self.env.offload(lambda: history(self.installation))
-        noted_us = points[-1].wall_us if points else 0
+        sampled_us = points[-1].wall_us if points else 0
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
-            if 0 <= self.env.wall_us() - noted_us < CAPACITY_INTERVAL_S * 1e6:
+            if 0 <= self.env.wall_us() - sampled_us < CAPACITY_INTERVAL_S * 1e6:
                 continue
             try:
                 live = (await self.ring.get()).live
                 if not live.state.silent:
                     point = Point(self.env.wall_us(), *space_of(live))
                     await self.env.offload(partial(append_sample, self.installation, point))
-                    noted_us = point.wall_us
+                    sampled_us = point.wall_us
             except (RingstackError, OSError) as error:
                 log.warning("could not record disk usage: %s", error)
 
@@ -138,12 +138,12 @@ class Service:
         if live.state.lagging:
             await asyncio.sleep(SETTLE_S)
             live = with_persistent_lag(live, await sample_cluster(self.cluster, hurried=True))
-        stand = await self._watch.progress(live.tables)
-        now = arriving(live.epoch, live.tables) if stand is not None else frozenset()
+        progress = await self._watch.progress(live.tables)
+        now = arriving(live.epoch, live.tables) if progress is not None else frozenset()
         goal = self.store.goal()
         staged = staged_changes(staged_ring(self.store), goal.draft if goal else live.epoch)
         moving = Moving(now, self._watch.future_moves)
-        return RingSnapshot(live, moving, stand, goal, staged, self.env.wall_us())
+        return RingSnapshot(live, moving, progress, goal, staged, self.env.wall_us())
 
     async def _run_health_checks(self) -> Health:
         rows = await self.env.offload(lambda: processes(self.installation))
@@ -166,10 +166,10 @@ def with_persistent_lag(before: ClusterState, after: ClusterState) -> ClusterSta
     This excludes writes that were merely in flight. Pure.
     """
     earlier = {(lag.policy, lag.partition, lag.device) for lag in before.state.lagging}
-    still = tuple(
+    persistent = tuple(
         lag for lag in after.state.lagging if (lag.policy, lag.partition, lag.device) in earlier
     )
-    return after._replace(state=after.state._replace(lagging=still))
+    return after._replace(state=after.state._replace(lagging=persistent))
 
 
 @contextlib.contextmanager

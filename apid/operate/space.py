@@ -25,14 +25,14 @@ def growth_rate(points: Sequence[Point]) -> float | None:
     if not points:
         return None
     last_us = points[-1].wall_us
-    near = [point for point in points if last_us - point.wall_us <= GROWTH_WINDOW_S * 1e6]
-    if last_us - near[0].wall_us < HISTORY_MIN_S * 1e6:
+    recent = [point for point in points if last_us - point.wall_us <= GROWTH_WINDOW_S * 1e6]
+    if last_us - recent[0].wall_us < HISTORY_MIN_S * 1e6:
         return None
-    times = [(point.wall_us - last_us) / 1e6 for point in near]
-    middle_s, mean = sum(times) / len(near), sum(point.used_bytes for point in near) / len(near)
-    spread = sum((time_s - middle_s) ** 2 for time_s in times)
-    pairs = zip(times, near, strict=True)
-    return sum((time_s - middle_s) * (point.used_bytes - mean) for time_s, point in pairs) / spread
+    times = [(point.wall_us - last_us) / 1e6 for point in recent]
+    mean_s, mean = sum(times) / len(recent), sum(point.used_bytes for point in recent) / len(recent)
+    variance_sum = sum((time_s - mean_s) ** 2 for time_s in times)
+    pairs = zip(times, recent, strict=True)
+    return sum((time_s - mean_s) * (point.used_bytes - mean) for time_s, point in pairs) / variance_sum
 
 
 def full_in_s(points: Sequence[Point]) -> float | None:
@@ -44,12 +44,12 @@ def full_in_s(points: Sequence[Point]) -> float | None:
     return points[-1].free_bytes / rate if rate is not None and rate > 0 else None
 
 
-def render_usage(points: Sequence[Point], most: int = 60) -> dict[str, Any]:
+def render_usage(points: Sequence[Point], points_max: int = 60) -> dict[str, Any]:
     """Render the usage history and forecast for the API.
 
-    The history has at most `most` evenly spaced points, including the newest. Pure.
+    The history has at most `points_max` evenly spaced points, including the newest. Pure.
     """
-    step = max(1, -(-len(points) // most))
+    step = max(1, -(-len(points) // points_max))
     left = full_in_s(points)
     return {
         "history": [list(point) for point in points[::-1][::step][::-1]],

@@ -19,9 +19,9 @@ class TtlCache(Generic[T]):
     the previous value where possible, and the refresh continues for later callers.
     """
 
-    def __init__(self, fetch: Callable[[], Awaitable[T]], fresh_s: float) -> None:
+    def __init__(self, fetch: Callable[[], Awaitable[T]], ttl_s: float) -> None:
         self._fetch = fetch
-        self._fresh_s = fresh_s
+        self._fresh_s = ttl_s
         # The start time of the fetch, and its result.
         self._cached: tuple[float, T] | None = None
         self._fetching: asyncio.Task[T] | None = None
@@ -36,12 +36,12 @@ class TtlCache(Generic[T]):
             self._fetching = asyncio.create_task(self._refresh())
             self._tasks.add(self._fetching)
             self._fetching.add_done_callback(self._ended)
-        looking = self._fetching
+        fetching = self._fetching
         if cached is not None and cached[0] >= now_s - STALE_S:
-            await asyncio.wait({looking}, timeout=WAIT_S)
-            if not looking.done():
+            await asyncio.wait({fetching}, timeout=WAIT_S)
+            if not fetching.done():
                 return cached[1]
-        return await asyncio.shield(looking)
+        return await asyncio.shield(fetching)
 
     def invalidate(self) -> None:
         """Invalidate the cache, so that later callers get a fetch started after this call."""

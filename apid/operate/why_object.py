@@ -138,10 +138,10 @@ async def _blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[s
     epoch = placement.epoch
     partition = epoch.partition(extent.blob)
     layout = layout_of(policy, extent.blob_size)
-    homes = epoch.primaries(partition, policy.width)
+    primaries = epoch.primaries(partition, policy.width)
     targets = placement.targets
     copies = []
-    for device, piece in zip(homes, layout.pieces, strict=False):
+    for device, piece in zip(primaries, layout.pieces, strict=False):
         state = await _piece(targets[device.id], extent.blob, piece)
         role = f"fragment {piece}" if layout.coded else "replica"
         copies.append(Copy(device, role, state))

@@ -33,7 +33,7 @@ class BlockStorageParts:
 
 
 async def open_block_storage(
-    authority: Authority,
+    identity_service: Authority,
     remote: Remote,
     installation: Installation,
     config: Config,
@@ -44,10 +44,10 @@ async def open_block_storage(
 
     The caller must run `worker.run_for_ever`.
     """
-    env, api = authority.env, api_url(config)
+    env, api = identity_service.env, api_url(config)
     service = Service(
         env,
-        authority.database,
+        identity_service.database,
         Policy(RULES, installation.policy / "block.yaml"),
         remote.volumes_of(BLOCK_STORAGE),
         remote.nodes,
@@ -57,5 +57,5 @@ async def open_block_storage(
         callbacks,
     )
     await prepare(service)
-    app = create_app(service, authenticator(authority, TYPE, PREFIX), api)
+    app = create_app(service, authenticator(identity_service, TYPE, PREFIX), api)
     return BlockStorageParts(app, VolumeAPI(service), service, create_worker(service))

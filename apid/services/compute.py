@@ -48,33 +48,33 @@ class ComputeParts:
 
 
 async def open_compute(
-    authority: Authority,
+    identity_service: Authority,
     remote: Remote,
     installation: Installation,
     config: Config,
-    below: ComputeDependencies,
+    dependencies: ComputeDependencies,
 ) -> ComputeParts:
     """Migrate the tables and build the compute service.
 
     The caller must run `worker.run_for_ever`.
     """
-    env, api = authority.env, api_url(config)
+    env, api = identity_service.env, api_url(config)
     service = Service(
         env,
-        authority.database,
+        identity_service.database,
         Policy(RULES, installation.policy / "compute.yaml"),
-        below.networks,
-        below.volumes,
-        below.images,
+        dependencies.networks,
+        dependencies.volumes,
+        dependencies.images,
         remote.daemons,
-        below.apps,
-        authority.vault,
+        dependencies.apps,
+        identity_service.vault,
         config.node,
     )
     await prepare(service)
-    subscribe(service, below.callbacks)
-    app = create_app(service, authenticator(authority, TYPE, PREFIX), api)
-    door_too = authenticator(authority, PLACEMENT_TYPE, placement.PREFIX)
+    subscribe(service, dependencies.callbacks)
+    app = create_app(service, authenticator(identity_service, TYPE, PREFIX), api)
+    placement_auth = authenticator(identity_service, PLACEMENT_TYPE, placement.PREFIX)
     return ComputeParts(
-        app, placement.create_app(service, door_too, api), service, create_worker(service)
+        app, placement.create_app(service, placement_auth, api), service, create_worker(service)
     )

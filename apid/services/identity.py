@@ -67,7 +67,7 @@ async def open_identity(
     keys.create(installation.keys, env)
     keyring = Keyring(installation.keys)
     keyring.load()
-    authority = await open_service(
+    service = await open_service(
         env,
         database,
         keyring,
@@ -75,10 +75,10 @@ async def open_identity(
         federation_file=installation.data / "federation.yaml",
     )
     plan = plan_of(config, secrets)
-    await bootstrap(authority, plan)
-    await add_new_services(authority, plan)
+    await bootstrap(service, plan)
+    await add_new_services(service, plan)
     if is_single_node(
         installation, config
     ):  # Several nodes may serve one catalog, each at a different address.
-        await update_endpoint_address(authority, plan, config.former)
-    return authority
+        await update_endpoint_address(service, plan, config.former)
+    return service

@@ -15,7 +15,7 @@ TYPE = "image"
 
 
 async def open_images(
-    authority: Authority,
+    identity_service: Authority,
     remote: Remote,
     installation: Installation,
     config: Config,
@@ -23,14 +23,14 @@ async def open_images(
 ) -> Service:
     """Migrate the tables and build the image service. The caller must run `worker.run_for_ever`."""
     address = api_url(config)
-    library = await open_library(
-        authority.env,
-        authority.database,
+    service = await open_library(
+        identity_service.env,
+        identity_service.database,
         remote.volumes_of(IMAGES),
         data=installation.data,
         policy_file=installation.policy / "image.yaml",
         node=config.node,
         callbacks=callbacks,
     )
-    await defaults.load(library)
-    return create_service(library, authenticator(authority, TYPE, PREFIX), address)
+    await defaults.load(service)
+    return create_service(service, authenticator(identity_service, TYPE, PREFIX), address)

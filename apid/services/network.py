@@ -27,17 +27,17 @@ class Networks:
 
 
 async def open_networks(
-    authority: Authority, installation: Installation, config: Config, callbacks: Callbacks
+    identity_service: Authority, installation: Installation, config: Config, callbacks: Callbacks
 ) -> Networks:
     """Migrate the tables and build the network service."""
     service = Service(
-        authority.env,
-        authority.database,
+        identity_service.env,
+        identity_service.database,
         Policy(RULES, installation.policy / "network.yaml"),
         node=config.node,
         callbacks=callbacks,
     )
     await prepare(service)
     address = api_url(config)
-    app = create_app(service, authenticator(authority, TYPE, PREFIX), address)
+    app = create_app(service, authenticator(identity_service, TYPE, PREFIX), address)
     return Networks(app, PortAPI(service))

@@ -25,7 +25,7 @@ class Operators(NamedTuple):
 
 
 def open_operators(
-    authority: Authority,
+    identity_service: Authority,
     installation: Installation,
     config: Config,
     cluster: Cluster,
@@ -38,6 +38,6 @@ def open_operators(
     apps = InProcessClient()
     apps.add(*others)
     policy = Policy(RULES, installation.policy / "operate.yaml")
-    service = Service(authority.env, installation, cluster, policy, apps)
-    app = create_app(service, authenticator(authority, TYPE, PREFIX), api_url(config))
+    service = Service(identity_service.env, installation, cluster, policy, apps)
+    app = create_app(service, authenticator(identity_service, TYPE, PREFIX), api_url(config))
     return Operators(app, service.record_capacity)

@@ -80,17 +80,17 @@ async def roles_of(db: Connection, project_id: str, user_id: str) -> frozenset[s
 async def _roles(db: Connection, user_id: str, target: str, target_id: str) -> set[str]:
     """Return a user's role names on a target; none if the project is disabled."""
     if target == "project":
-        home = await rows.by_id(db, projects.TABLE, target_id)
-        if home is None or not home["enabled"]:
+        project = await rows.by_id(db, projects.TABLE, target_id)
+        if project is None or not project["enabled"]:
             return set()
-        domain = await rows.by_id(db, domains.TABLE, home["domain_id"] or home["id"])
+        domain = await rows.by_id(db, domains.TABLE, project["domain_id"] or project["id"])
         if domain is None or not domain["enabled"]:
             return set()
     return {role["name"] for role in await grants.effective(db, user_id, target, target_id)}
 
 
 async def token_of(
-    authority: Authority, tokens: ServiceIdentity, project_id: str, user_id: str
+    identity_service: Authority, tokens: ServiceIdentity, project_id: str, user_id: str
 ) -> str:
     """Return the token that a stack uses to access the object store as its owner.
 
@@ -100,45 +100,45 @@ async def token_of(
         Unavailable: The database is unavailable.
     """
     identity = on_behalf(project_id, user_id)
-    async with authority.database.read() as db:
+    async with identity_service.database.read() as db:
         user = await rows.by_id(db, users.TABLE, user_id)
-        home = await rows.by_id(db, projects.TABLE, project_id)
-    if user is not None and home is not None:
+        project = await rows.by_id(db, projects.TABLE, project_id)
+    if user is not None and project is not None:
         identity = msgspec.structs.replace(
             identity,
             user_name=user["name"],
             user_domain_id=user["domain_id"],
-            project_name=home["name"],
-            project_domain_id=home["domain_id"] or home["id"],
+            project_name=project["name"],
+            project_domain_id=project["domain_id"] or project["id"],
         )
     return tokens.sealed(identity)
 
 
 async def open_stacks(
-    authority: Authority, installation: Installation, config: Config, apps: InProcessClient
+    identity_service: Authority, installation: Installation, config: Config, apps: InProcessClient
 ) -> Stacks:
     """Migrate the tables and build the orchestration service.
 
     The caller must run `worker.run_for_ever`.
     """
     policy = Policy(RULES, installation.policy / "orchestration.yaml")
-    tokens = ServiceIdentity(authority.env, authority.keyring)
-    near = Client(near_url(config, config.object_port))
-    containers = Containers(near, partial(token_of, authority, tokens), object_url(config))
+    tokens = ServiceIdentity(identity_service.env, identity_service.keyring)
+    object_client = Client(near_url(config, config.object_port))
+    containers = Containers(object_client, partial(token_of, identity_service, tokens), object_url(config))
     service = Service(
-        authority.env,
-        authority.database,
+        identity_service.env,
+        identity_service.database,
         policy,
         apps,
         roles_of,
         containers,
-        partial(for_stack, authority, Policy(IAM_RULES, installation.policy / "iam.yaml")),
+        partial(for_stack, identity_service, Policy(IAM_RULES, installation.policy / "iam.yaml")),
         node=config.node,
         region=config.region,
     )
     await prepare(service)
-    app = make_app(service, authenticator(authority, TYPE, PREFIX), api_url(config))
-    by_token = authenticator(authority, QUERY_TYPE, QUERY_PREFIX)
-    signed = signature_authenticator(authority.env, by_token, partial(get_signer, authority))
+    app = make_app(service, authenticator(identity_service, TYPE, PREFIX), api_url(config))
+    by_token = authenticator(identity_service, QUERY_TYPE, QUERY_PREFIX)
+    signed = signature_authenticator(identity_service.env, by_token, partial(get_signer, identity_service))
     query_app = make_query_app(service, signed, api_url(config))
     return Stacks(app, query_app, service, create_worker(service))

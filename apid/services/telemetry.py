@@ -42,7 +42,7 @@ class Meters:
 
 
 async def open_meters(
-    authority: Authority,
+    identity_service: Authority,
     remote: Remote,
     installation: Installation,
     config: Config,
@@ -53,8 +53,8 @@ async def open_meters(
     The caller must run the returned `loops`.
     """
     service = Service(
-        authority.env,
-        authority.database,
+        identity_service.env,
+        identity_service.database,
         Policy(METRIC_RULES, installation.policy / "metric.yaml"),
         Policy(ALARM_RULES, installation.policy / "alarming.yaml"),
         Policy(SERIES_RULES, installation.policy / "prometheus.yaml"),
@@ -66,23 +66,23 @@ async def open_meters(
         account_of=remote.account_of,
     )
     await metrics.prepare(service)
-    record = UsageRecorder(service)
-    record.subscribe()
+    recorder = UsageRecorder(service)
+    recorder.subscribe()
     events.subscribe(service)
-    by_token = partial(authenticator, authority)
-    by_name = basic_authenticator(authority, by_token(SERIES_TYPE, prometheus.PREFIX))
+    by_token = partial(authenticator, identity_service)
+    basic_auth = basic_authenticator(identity_service, by_token(SERIES_TYPE, prometheus.PREFIX))
     address = api_url(config)
     return Meters(
         (
             metrics.create_app(service, by_token(METRIC_TYPE, metrics.PREFIX), address),
             alarms.create_app(service, by_token(ALARM_TYPE, alarms.PREFIX), address),
-            prometheus.make_app(service, by_name, address),
+            prometheus.make_app(service, basic_auth, address),
             samples.make_app(service, by_token(SAMPLE_TYPE, samples.PREFIX), address),
         ),
         service,
         (
             Pollsters(service).run_forever,
-            record.run_forever,
+            recorder.run_forever,
             Evaluator(service).run_forever,
             events.create_worker(service).run_for_ever,
         ),

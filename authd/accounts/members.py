@@ -58,15 +58,15 @@ async def create(db: Connection, service: Service, row: Row) -> Row:
         Refused: EntityAlreadyExists or LimitExceeded.
     """
     kind, name, project_id = row["kind"], row["name"], row["project_id"]
-    same = await rows.filter_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
-    if same:
+    duplicates = await rows.filter_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
+    if duplicates:
         raise Refused(
             "EntityAlreadyExists", f"{kind.capitalize()} with name {name} already exists."
         )
     of_kind = (TABLE.c.project_id == project_id, TABLE.c.kind == kind)
     if await rows.count(db, TABLE, *of_kind) >= PER_ACCOUNT_MAX[kind]:
-        text = f"Cannot exceed quota for {kind.capitalize()}sPerAccount: {PER_ACCOUNT_MAX[kind]}"
-        raise Refused("LimitExceeded", text)
+        message = f"Cannot exceed quota for {kind.capitalize()}sPerAccount: {PER_ACCOUNT_MAX[kind]}"
+        raise Refused("LimitExceeded", message)
     now_us = service.now_us()
     entity: Row = {
         "id": service.new_id(),
@@ -90,16 +90,16 @@ def _identity_name(row: Row) -> str:
 
 
 async def _create_identity(db: Connection, row: Row, now_us: int) -> None:
-    home = await rows.by_id(db, project, row["project_id"])
-    assert home is not None, "the caller is scoped to this project"
+    project_row = await rows.by_id(db, project, row["project_id"])
+    assert project_row is not None, "the caller is scoped to this project"
     user_row: Row = {
         "id": row["id"],
-        "domain_id": home["domain_id"] or home["id"],
+        "domain_id": project_row["domain_id"] or project_row["id"],
         "name": _identity_name(row),
         "enabled": True,
         "default_project_id": None,
         "options": {},
-        "extra": {"description": f"{row['name']}, a user of IAM in the project {home['name']}"},
+        "extra": {"description": f"{row['name']}, a user of IAM in the project {project_row['name']}"},
         "created_us": now_us,
         "active_us": now_us,
         "failed_count": 0,
@@ -117,10 +117,10 @@ async def update(db: Connection, service: Service, row: Row, changes: Row) -> Ro
     new = {**row, **changes}
     new["lookup"] = new["name"].lower()
     if new["lookup"] != row["lookup"]:
-        same = {name: new[name] for name in ("project_id", "kind", "lookup")}
-        if await rows.filter_by(db, TABLE, **same):
-            text = f"{row['kind'].capitalize()} with name {new['name']} already exists."
-            raise Refused("EntityAlreadyExists", text)
+        unique_key = {name: new[name] for name in ("project_id", "kind", "lookup")}
+        if await rows.filter_by(db, TABLE, **unique_key):
+            message = f"{row['kind'].capitalize()} with name {new['name']} already exists."
+            raise Refused("EntityAlreadyExists", message)
         if row["kind"] == USER:
             user_changes = {"name": _identity_name(new)}
             await rows.update(db, users.TABLE, row["id"], user_changes)
@@ -156,8 +156,8 @@ async def invalidate_permissions(db: Connection, project_id: str, now_us: int) -
 
     This adds a revocation event for the account, and replaces any earlier one.
     """
-    same = (revocation.c.kind == ACCOUNT, revocation.c.key == project_id)
-    await rows.delete(db, revocation, *same)
+    conditions = (revocation.c.kind == ACCOUNT, revocation.c.key == project_id)
+    await rows.delete(db, revocation, *conditions)
     await revocations.add(db, ACCOUNT, project_id, now_us + SETTLED_US)
 
 
@@ -187,8 +187,8 @@ async def add_to_group(db: Connection, service: Service, group: Row, user: Row) 
     if await rows.count(db, membership, *_pair(group, user)):
         return
     if await rows.count(db, membership, membership.c.user_id == user["id"]) >= GROUPS_PER_USER_MAX:
-        text = f"Cannot exceed quota for GroupsPerUser: {GROUPS_PER_USER_MAX}"
-        raise Refused("LimitExceeded", text)
+        message = f"Cannot exceed quota for GroupsPerUser: {GROUPS_PER_USER_MAX}"
+        raise Refused("LimitExceeded", message)
     await rows.insert(db, membership, {"group_id": group["id"], "user_id": user["id"]})
     await invalidate_permissions(db, user["project_id"], service.now_us())
 
@@ -200,8 +200,8 @@ async def remove_from_group(db: Connection, service: Service, group: Row, user: 
         Refused: The user is not in the group (NoSuchEntity).
     """
     if not await rows.delete(db, membership, *_pair(group, user)):
-        text = f"The user with name {user['name']} is not in the group {group['name']}."
-        raise Refused("NoSuchEntity", text)
+        message = f"The user with name {user['name']} is not in the group {group['name']}."
+        raise Refused("NoSuchEntity", message)
     await invalidate_permissions(db, user["project_id"], service.now_us())
 
 

@@ -21,10 +21,10 @@ async def get_number(db: Connection, project_id: str) -> str:
 async def ensure_number(db: Connection, env: Env, project_id: str) -> str:
     """Return a project's account number, assigning one if needed."""
     while not (number := await get_number(db, project_id)):
-        drawn = str(FIRST + int.from_bytes(env.random_bytes(8), "big") % COUNT)
-        in_use = await rows.count(db, account, account.c.number == drawn)
+        candidate = str(FIRST + int.from_bytes(env.random_bytes(8), "big") % COUNT)
+        in_use = await rows.count(db, account, account.c.number == candidate)
         if not in_use:
-            await rows.insert(db, account, {"id": project_id, "number": drawn})
+            await rows.insert(db, account, {"id": project_id, "number": candidate})
     return number
 
 

@@ -64,11 +64,11 @@ async def create(db: Connection, service: Service, row: Row, document: str) -> R
     """
     name, project_id = row["name"], row["project_id"]
     if await rows.filter_by(db, TABLE, project_id=project_id, lookup=name.lower()):
-        text = f"A policy called {name} already exists. Duplicate names are not allowed."
-        raise Refused("EntityAlreadyExists", text)
+        message = f"A policy called {name} already exists. Duplicate names are not allowed."
+        raise Refused("EntityAlreadyExists", message)
     if await rows.count(db, TABLE, TABLE.c.project_id == project_id) >= PER_ACCOUNT_MAX:
-        text = f"Cannot exceed quota for PoliciesPerAccount: {PER_ACCOUNT_MAX}"
-        raise Refused("LimitExceeded", text)
+        message = f"Cannot exceed quota for PoliciesPerAccount: {PER_ACCOUNT_MAX}"
+        raise Refused("LimitExceeded", message)
     now_us = service.now_us()
     policy_row: Row = {
         "id": service.new_id(),
@@ -93,11 +93,11 @@ async def delete(db: Connection, row: Row) -> None:
     if await attached_count(db, row["id"]):
         raise Refused("DeleteConflict", "Cannot delete a policy attached to entities.")
     if len(await versions(db, row)) > 1:
-        text = (
+        message = (
             "This policy has more than one version. Before you delete a policy, you must "
             "delete the policy's versions."
         )
-        raise Refused("DeleteConflict", text)
+        raise Refused("DeleteConflict", message)
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
@@ -112,11 +112,11 @@ async def add_version(
 ) -> Row:
     """Add a policy version, or raise Refused (LimitExceeded) if there are too many."""
     if len(await versions(db, row)) >= VERSIONS_MAX:
-        text = (
+        message = (
             f"A managed policy can have up to {VERSIONS_MAX} versions. Before you create a "
             "new version, you must delete an existing version."
         )
-        raise Refused("LimitExceeded", text)
+        raise Refused("LimitExceeded", message)
     number, now_us = row["last_version"] + 1, service.now_us()
     await rows.update(db, TABLE, row["id"], {"last_version": number})
     version = await _add_version(db, row["id"], number, document, now_us)
@@ -154,7 +154,7 @@ async def delete_version(db: Connection, row: Row, number: int) -> None:
 # -- attachments ----------------------------------------------------------------------------------
 
 
-async def attach(db: Connection, service: Service, holder: Row, policy_id: str) -> None:
+async def attach(db: Connection, service: Service, entity: Row, policy_id: str) -> None:
     """Attach a managed policy by ID, or a built-in policy by name.
 
     The operation is idempotent.
@@ -162,22 +162,22 @@ async def attach(db: Connection, service: Service, holder: Row, policy_id: str) 
     Raises:
         Refused: The entity has too many policies (LimitExceeded).
     """
-    same = (attachment.c.member_id == holder["id"], attachment.c.policy_id == policy_id)
-    if await rows.count(db, attachment, *same):
+    conditions = (attachment.c.member_id == entity["id"], attachment.c.policy_id == policy_id)
+    if await rows.count(db, attachment, *conditions):
         return
-    if await rows.count(db, attachment, attachment.c.member_id == holder["id"]) >= ATTACHED_MAX:
-        text = f"Cannot exceed quota for PoliciesPer{holder['kind'].capitalize()}: {ATTACHED_MAX}"
-        raise Refused("LimitExceeded", text)
-    await rows.insert(db, attachment, {"member_id": holder["id"], "policy_id": policy_id})
-    await members.invalidate_permissions(db, holder["project_id"], service.now_us())
+    if await rows.count(db, attachment, attachment.c.member_id == entity["id"]) >= ATTACHED_MAX:
+        message = f"Cannot exceed quota for PoliciesPer{entity['kind'].capitalize()}: {ATTACHED_MAX}"
+        raise Refused("LimitExceeded", message)
+    await rows.insert(db, attachment, {"member_id": entity["id"], "policy_id": policy_id})
+    await members.invalidate_permissions(db, entity["project_id"], service.now_us())
 
 
-async def detach(db: Connection, service: Service, holder: Row, policy_id: str) -> None:
+async def detach(db: Connection, service: Service, entity: Row, policy_id: str) -> None:
     """Detach a policy, or raise Refused (NoSuchEntity) if it is not attached."""
-    same = (attachment.c.member_id == holder["id"], attachment.c.policy_id == policy_id)
-    if not await rows.delete(db, attachment, *same):
-        raise Refused("NoSuchEntity", f"The policy was not attached to {holder['name']}.")
-    await members.invalidate_permissions(db, holder["project_id"], service.now_us())
+    conditions = (attachment.c.member_id == entity["id"], attachment.c.policy_id == policy_id)
+    if not await rows.delete(db, attachment, *conditions):
+        raise Refused("NoSuchEntity", f"The policy was not attached to {entity['name']}.")
+    await members.invalidate_permissions(db, entity["project_id"], service.now_us())
 
 
 async def attached_count(db: Connection, policy_id: str) -> int:
@@ -187,21 +187,21 @@ async def attached_count(db: Connection, policy_id: str) -> int:
 
 async def attachment_counts(db: Connection, project_id: str) -> dict[str, int]:
     """Return the account's attachment counts by policy ID, omitting unused policies."""
-    counted = (
+    query = (
         sa.select(attachment.c.policy_id, sa.func.count().label("count"))
         .join(member, member.c.id == attachment.c.member_id)
         .where(member.c.project_id == project_id)
         .group_by(attachment.c.policy_id)
     )
-    return {row["policy_id"]: row["count"] for row in await rows.fetch_all(db, counted)}
+    return {row["policy_id"]: row["count"] for row in await rows.fetch_all(db, query)}
 
 
-async def attached(db: Connection, holder: Row) -> list[Row]:
+async def attached(db: Connection, entity: Row) -> list[Row]:
     """Return an entity's attached policies, sorted by name.
 
     A built-in policy has only `id` and `name`.
     """
-    ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id == holder["id"])
+    ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id == entity["id"])
     names = [row["policy_id"] for row in await rows.fetch_all(db, ids)]
     policy_rows = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
     policy_rows += [{"id": name, "name": name} for name in names if name in BUILT_IN]
@@ -218,67 +218,67 @@ async def attached_entities(db: Connection, project_id: str, policy_id: str) -> 
 # -- inline policies ------------------------------------------------------------------------------
 
 
-async def inline(db: Connection, holder: Row) -> list[Row]:
+async def inline(db: Connection, entity: Row) -> list[Row]:
     """Return an entity's inline policies, sorted by name."""
-    query = sa.select(inline_policy).where(inline_policy.c.member_id == holder["id"])
+    query = sa.select(inline_policy).where(inline_policy.c.member_id == entity["id"])
     return await rows.fetch_all(db, query.order_by(inline_policy.c.name))
 
 
 async def put_inline(
-    db: Connection, service: Service, holder: Row, name: str, document: str
+    db: Connection, service: Service, entity: Row, name: str, document: str
 ) -> None:
     """Add or replace an inline policy.
 
     Raises:
         Refused: The entity's inline policies would be too large (LimitExceeded).
     """
-    others = [row for row in await inline(db, holder) if row["name"] != name]
+    others = [row for row in await inline(db, entity) if row["name"] != name]
     size = sum(
         len("".join(source.split())) for source in [document, *(r["document"] for r in others)]
     )
-    most = INLINE_CHARS_MAX[holder["kind"]]
-    if size > most:
-        text = f"Maximum policy size of {most} bytes exceeded for {holder['kind']} {holder['name']}"
-        raise Refused("LimitExceeded", text)
-    same = (inline_policy.c.member_id == holder["id"], inline_policy.c.name == name)
-    await rows.delete(db, inline_policy, *same)
-    row = {"member_id": holder["id"], "name": name, "document": document}
+    max_size = INLINE_CHARS_MAX[entity["kind"]]
+    if size > max_size:
+        message = f"Maximum policy size of {max_size} bytes exceeded for {entity['kind']} {entity['name']}"
+        raise Refused("LimitExceeded", message)
+    conditions = (inline_policy.c.member_id == entity["id"], inline_policy.c.name == name)
+    await rows.delete(db, inline_policy, *conditions)
+    row = {"member_id": entity["id"], "name": name, "document": document}
     await rows.insert(db, inline_policy, row)
-    await members.invalidate_permissions(db, holder["project_id"], service.now_us())
+    await members.invalidate_permissions(db, entity["project_id"], service.now_us())
 
 
-async def get_inline(db: Connection, holder: Row, name: str) -> Row:
+async def get_inline(db: Connection, entity: Row, name: str) -> Row:
     """Return an inline policy by name, or raise Refused (NoSuchEntity)."""
-    for row in await inline(db, holder):
+    for row in await inline(db, entity):
         if row["name"] == name:
             return row
-    text = f"The {holder['kind']} policy with name {name} cannot be found."
-    raise Refused("NoSuchEntity", text)
+    message = f"The {entity['kind']} policy with name {name} cannot be found."
+    raise Refused("NoSuchEntity", message)
 
 
-async def delete_inline(db: Connection, service: Service, holder: Row, name: str) -> None:
+async def delete_inline(db: Connection, service: Service, entity: Row, name: str) -> None:
     """Delete an inline policy, or raise Refused (NoSuchEntity)."""
-    await get_inline(db, holder, name)
-    same = (inline_policy.c.member_id == holder["id"], inline_policy.c.name == name)
-    await rows.delete(db, inline_policy, *same)
-    await members.invalidate_permissions(db, holder["project_id"], service.now_us())
+    await get_inline(db, entity, name)
+    conditions = (inline_policy.c.member_id == entity["id"], inline_policy.c.name == name)
+    await rows.delete(db, inline_policy, *conditions)
+    await members.invalidate_permissions(db, entity["project_id"], service.now_us())
 
 
 # -- effective policies ---------------------------------------------------------------------------
 
 
-async def documents(db: Connection, holder: Row) -> tuple[str, ...]:
+async def documents(db: Connection, entity: Row) -> tuple[str, ...]:
     """Return all policy documents of a user or role, including those of its groups."""
-    groups = sa.select(membership.c.group_id).where(membership.c.user_id == holder["id"])
-    member_ids = [holder["id"], *(row["group_id"] for row in await rows.fetch_all(db, groups))]
-    inside = sa.select(inline_policy.c.document).where(inline_policy.c.member_id.in_(member_ids))
-    texts = [row["document"] for row in await rows.fetch_all(db, inside)]
+    groups = sa.select(membership.c.group_id).where(membership.c.user_id == entity["id"])
+    member_ids = [entity["id"], *(row["group_id"] for row in await rows.fetch_all(db, groups))]
+    inline_query = sa.select(inline_policy.c.document).where(inline_policy.c.member_id.in_(member_ids))
+    texts = [row["document"] for row in await rows.fetch_all(db, inline_query)]
     ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id.in_(member_ids))
     names = {row["policy_id"] for row in await rows.fetch_all(db, ids)}
-    counting = sa.select(VERSIONS.c.document).where(
+    managed_query = sa.select(VERSIONS.c.document).where(
         VERSIONS.c.policy_id == TABLE.c.id,
         VERSIONS.c.number == TABLE.c.default_version,
         TABLE.c.id.in_(names),
     )
-    texts += [row["document"] for row in await rows.fetch_all(db, counting)]
+    texts += [row["document"] for row in await rows.fetch_all(db, managed_query)]
     return tuple(sorted({*texts, *(BUILT_IN[name] for name in names if name in BUILT_IN)}))

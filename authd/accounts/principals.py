@@ -31,43 +31,43 @@ async def resolve_ids(
     batched, because a policy may have hundreds of principals.
     """
     account_refs = {principal.account for principal in principals}
-    numbered = {
+    project_ids_by_number = {
         row["number"]: row["id"]
         for row in await rows.filter_in(db, account, "number", account_refs)
     }
     project_ids = {
-        account_ref: numbered.get(account_ref, account_ref) for account_ref in account_refs
+        account_ref: project_ids_by_number.get(account_ref, account_ref) for account_ref in account_refs
     }
-    homes = {
+    projects_by_id = {
         row["id"]: row for row in await rows.filter_in(db, project, "id", project_ids.values())
     }
-    people = await _identity_users(db, principals, homes)
-    iam_entities = await _members(db, principals, homes)
+    user_ids = await _identity_users(db, principals, projects_by_id)
+    iam_entities = await _members(db, principals, projects_by_id)
     resolved: dict[str, tuple[str, ...]] = {}
     for principal in principals:
-        home = homes.get(project_ids[principal.account])
-        if home is None:
+        project_row = projects_by_id.get(project_ids[principal.account])
+        if project_row is None:
             continue
         if not principal.kind:
-            resolved[principal.text] = (home["id"],)
+            resolved[principal.text] = (project_row["id"],)
             continue
-        domain_id = home["domain_id"] or home["id"]
+        domain_id = project_row["domain_id"] or project_row["id"]
         ids = (
-            people.get(("", principal.kind, principal.name)),
-            people.get((domain_id, principal.kind, principal.name)),
-            iam_entities.get((home["id"], principal.kind, principal.name)),
+            user_ids.get(("", principal.kind, principal.name)),
+            user_ids.get((domain_id, principal.kind, principal.name)),
+            iam_entities.get((project_row["id"], principal.kind, principal.name)),
         )
         resolved[principal.text] = tuple(dict.fromkeys(filter(None, ids)))
     return {text: ids for text, ids in resolved.items() if ids}
 
 
 async def _identity_users(
-    db: Connection, principals: Collection[PrincipalName], homes: dict[str, Row]
+    db: Connection, principals: Collection[PrincipalName], projects_by_id: dict[str, Row]
 ) -> Ids:
     """Return identity users by ID, and by name in the domains of these projects."""
     table, kind = users.TABLE, members.USER
     names = {principal.name for principal in principals if principal.kind == kind}
-    domains = {home["domain_id"] or home["id"] for home in homes.values()}
+    domains = {project_row["domain_id"] or project_row["id"] for project_row in projects_by_id.values()}
     by_name = sa.and_(table.c.name.in_(names), table.c.domain_id.in_(domains))
     user_rows = await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(names) | by_name))
     by_id = {("", kind, row["id"]): row["id"] for row in user_rows}
@@ -75,12 +75,12 @@ async def _identity_users(
 
 
 async def _members(
-    db: Connection, principals: Collection[PrincipalName], homes: dict[str, Row]
+    db: Connection, principals: Collection[PrincipalName], projects_by_id: dict[str, Row]
 ) -> Ids:
     """Return the IDs of the matching IAM entities in these projects."""
     table = members.TABLE
     names = {principal.name.rpartition("/")[2] for principal in principals if principal.kind}
-    query = sa.select(table).where(table.c.name.in_(names), table.c.project_id.in_(homes))
+    query = sa.select(table).where(table.c.name.in_(names), table.c.project_id.in_(projects_by_id))
     return {
         (row["project_id"], row["kind"], members.full_name(row)): row["id"]
         for row in await rows.fetch_all(db, query)

@@ -63,8 +63,8 @@ def issue_session(
     secret = base64.b64encode(random(30)).decode()
     session = Session(secret, parent, min(end_us, ends_us or end_us), role_id, name, policy)
     blob = msgspec.json.encode(session).decode()
-    sealed = service.vault.encrypt(_name(access), blob)
-    return IssuedSession(access, base64.b64encode(sealed).decode(), session)
+    ciphertext = service.vault.encrypt(_name(access), blob)
+    return IssuedSession(access, base64.b64encode(ciphertext).decode(), session)
 
 
 def decrypt_session(vault: Vault, access: str, token: str) -> Session | None:
@@ -72,8 +72,8 @@ def decrypt_session(vault: Vault, access: str, token: str) -> Session | None:
     if len(token) > TOKEN_CHARS_MAX or not access.startswith(ACCESS):
         return None
     try:
-        sealed = base64.b64decode(token, validate=True)
-        return msgspec.json.decode(vault.decrypt(_name(access), sealed), type=Session)
+        ciphertext = base64.b64decode(token, validate=True)
+        return msgspec.json.decode(vault.decrypt(_name(access), ciphertext), type=Session)
     except (Corrupt, binascii.Error, ValueError):
         return None
 

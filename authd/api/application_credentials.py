@@ -113,12 +113,12 @@ class ApplicationCredentials:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/v3/users/{user_id}/application_credentials"
-        item_path = top + "/{application_credential_id}"
+        collection_path = "/v3/users/{user_id}/application_credentials"
+        item_path = collection_path + "/{application_credential_id}"
         policy_rule = "identity:{}_application_credential"
         return [
-            Route("GET", top, policy_rule.format("list") + "s", self.list),
-            Route("POST", top, policy_rule.format("create"), self.create, 201, CREATE),
+            Route("GET", collection_path, policy_rule.format("list") + "s", self.list),
+            Route("POST", collection_path, policy_rule.format("create"), self.create, 201, CREATE),
             Route("GET", item_path, policy_rule.format("get"), self.show),
             Route("DELETE", item_path, policy_rule.format("delete"), self.delete, 204),
         ]
@@ -151,9 +151,9 @@ class ApplicationCredentials:
 
         If `change` is true, the caller's application credential must also be unrestricted.
         """
-        own_id = call.identity.application_credential_id
-        if own_id and change:
-            change = not (await application_credentials.get(db, own_id))["unrestricted"]
+        caller_credential_id = call.identity.application_credential_id
+        if caller_credential_id and change:
+            change = not (await application_credentials.get(db, caller_credential_id))["unrestricted"]
         reject_for_application_credentials(call.identity, change=change)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -214,9 +214,9 @@ class ApplicationCredentials:
         async with self._database.write() as db:
             await self._check_delegation(db, call, change=True)
             role_ids = await self._role_ids(db, call, attributes.get("roles", []))
-            own_id = identity.application_credential_id
-            maker = await application_credentials.get(db, own_id) if own_id else None
-            await application_credentials.create(db, row, role_ids, rules, maker)
+            caller_credential_id = identity.application_credential_id
+            parent = await application_credentials.get(db, caller_credential_id) if caller_credential_id else None
+            await application_credentials.create(db, row, role_ids, rules, parent)
             body = await self._render(db, call, row)
         return {"application_credential": {**body, "secret": secret}}
 
@@ -303,10 +303,10 @@ class AccessRules:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/v3/users/{user_id}/access_rules"
-        item_path = top + "/{access_rule_id}"
+        collection_path = "/v3/users/{user_id}/access_rules"
+        item_path = collection_path + "/{access_rule_id}"
         return [
-            Route("GET", top, "identity:list_access_rules", self.list),
+            Route("GET", collection_path, "identity:list_access_rules", self.list),
             Route("GET", item_path, "identity:get_access_rule", self.show),
             Route("DELETE", item_path, "identity:delete_access_rule", self.delete, 204),
         ]

@@ -48,8 +48,8 @@ class RoleAssignments:
             check_filters(query)
             subtree = None
             if query.flag("include_subtree"):
-                top = await projects.get(db, query.get("scope.project.id") or "")
-                subtree = [top["id"], *(row["id"] for row in await projects.subtree(db, top))]
+                root = await projects.get(db, query.get("scope.project.id") or "")
+                subtree = [root["id"], *(row["id"] for row in await projects.subtree(db, root))]
             matches = await find_grants(db, query, subtree)
             if query.flag("effective"):
                 matches = assignments.effective(matches, await load_graph(db, matches))
@@ -138,18 +138,18 @@ async def load_graph(db: Connection, candidates: Sequence[Assignment]) -> Assign
         for assignment in candidates
         if assignment.actor == "group"
     }
-    below: dict[str, Sequence[str]] = {}
+    descendant_ids: dict[str, Sequence[str]] = {}
     for assignment in candidates:
-        if assignment.inherited and assignment.target_id not in below:
-            top = await rows.by_id(db, projects.TABLE, assignment.target_id)
-            tree = await projects.subtree(db, top) if top is not None else []
-            below[assignment.target_id] = [row["id"] for row in tree]
+        if assignment.inherited and assignment.target_id not in descendant_ids:
+            root = await rows.by_id(db, projects.TABLE, assignment.target_id)
+            tree = await projects.subtree(db, root) if root is not None else []
+            descendant_ids[assignment.target_id] = [row["id"] for row in tree]
     implied: dict[str, list[str]] = {}
     for row in await rows.fetch_all(db, sa.select(roles.IMPLIED)):
         implied.setdefault(row["prior_role_id"], []).append(row["implied_role_id"])
-    local = sa.select(roles.TABLE.c.id).where(roles.TABLE.c.domain_id != "")
+    domain_roles = sa.select(roles.TABLE.c.id).where(roles.TABLE.c.domain_id != "")
     return AssignmentGraph(
-        members, below, implied, frozenset(row["id"] for row in await rows.fetch_all(db, local))
+        members, descendant_ids, implied, frozenset(row["id"] for row in await rows.fetch_all(db, domain_roles))
     )
 
 
@@ -203,8 +203,8 @@ async def _by_ids(db: Connection, table: sa.Table, ids: set[str]) -> list[Row]:
     """Fetch rows by ID, in the largest batches that the databases allow."""
     results, sorted_ids = [], sorted(ids)
     for start in range(0, len(sorted_ids), users.ID_BATCH_SIZE):
-        part = sorted_ids[start : start + users.ID_BATCH_SIZE]
-        results += await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(part)))
+        batch = sorted_ids[start : start + users.ID_BATCH_SIZE]
+        results += await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(batch)))
     return results
 
 

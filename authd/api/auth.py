@@ -73,12 +73,12 @@ class Auth:
         """Authenticate the caller and issue a token for the requested scope."""
         auth = call.part("auth")
         scope = scope_of(auth.get("scope"))
-        proof = await self._authenticate(call, auth["identity"])
-        if not mfa_rules.satisfied(proof.user["options"], proof.methods):
-            return self._receipt(proof)
+        auth_result = await self._authenticate(call, auth["identity"])
+        if not mfa_rules.satisfied(auth_result.user["options"], auth_result.methods):
+            return self._receipt(auth_result)
         if scope.kind == "trust":
-            proof = await with_trust(self._service, proof, scope.name.id or scope.name.name)
-        return await issue_token_response(self._service, call, proof, scope)
+            auth_result = await with_trust(self._service, auth_result, scope.name.id or scope.name.name)
+        return await issue_token_response(self._service, call, auth_result, scope)
 
     async def _authenticate(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
         """Combine the results of the receipt and all authentication methods.
@@ -88,7 +88,7 @@ class Auth:
         names = sorted(dict.fromkeys(identity["methods"]), key="totp".__eq__)
         if not names:
             raise bad_request("Expecting to find a method in identity.methods.")
-        proof = await self._result_from_receipt(call)
+        auth_result = await self._result_from_receipt(call)
         for name in names:
             method = METHODS.get(name)
             if method is None:
@@ -96,10 +96,10 @@ class Auth:
             payload = identity.get(name)
             if not isinstance(payload, dict):
                 raise bad_request(f"Expecting to find {name} in identity.")
-            result = await method(self._service, payload, Attempt(call.request.peer, proof))
-            proof = result if proof is None else combine(proof, result)
-        assert proof is not None
-        return proof
+            result = await method(self._service, payload, Attempt(call.request.peer, auth_result))
+            auth_result = result if auth_result is None else combine(auth_result, result)
+        assert auth_result is not None
+        return auth_result
 
     # -- receipts for multi-step login ------------------------------------------------------------
 
@@ -122,20 +122,20 @@ class Auth:
         earlier = await result_for_identity(self._service, receipt)
         return earlier._replace(methods=receipt.methods, expires_us=None)
 
-    def _receipt(self, proof: AuthResult) -> ApiResponse:
+    def _receipt(self, auth_result: AuthResult) -> ApiResponse:
         """Return a 401 response with a receipt for the methods that succeeded.
 
         No receipt is issued after authentication with a token or an application credential. Those
         restrict the new token, and a receipt would lose the restriction.
         """
-        if proof.expires_us is not None or proof.application_credential is not None:
+        if auth_result.expires_us is not None or auth_result.application_credential is not None:
             raise unauthorized()
         now_us = self._service.now_us()
         identity = Identity(
-            user_id=proof.user["id"],
-            user_domain_id=proof.user["domain_id"],
-            methods=proof.methods,
-            issued_us=proof.read_us or now_us,
+            user_id=auth_result.user["id"],
+            user_domain_id=auth_result.user["domain_id"],
+            methods=auth_result.methods,
+            issued_us=auth_result.read_us or now_us,
             expires_us=now_us + RECEIPT_LIFETIME_US,
             audit_ids=(audit_text(self._service.env.random_bytes(16)),),
         )
@@ -144,16 +144,16 @@ class Auth:
         nonce = self._service.env.random_bytes(NONCE_BYTES)
         body = {
             "receipt": {
-                "methods": list(proof.methods),
+                "methods": list(auth_result.methods),
                 "user": {
-                    "id": proof.user["id"],
-                    "name": proof.user["name"],
-                    "domain": {"id": proof.user["domain_id"]},
+                    "id": auth_result.user["id"],
+                    "name": auth_result.user["name"],
+                    "domain": {"id": auth_result.user["domain_id"]},
                 },
                 "issued_at": format_time(identity.issued_us),
                 "expires_at": format_time(identity.expires_us),
             },
-            "required_auth_methods": mfa_rules.missing(mfa_rules.rules_of(proof.user["options"])),
+            "required_auth_methods": mfa_rules.missing(mfa_rules.rules_of(auth_result.user["options"])),
         }
         return ApiResponse(body, 401, ((RECEIPT, seal(key, nonce, identity, RECEIPT_PREFIX)),))
 
@@ -184,11 +184,11 @@ class Auth:
         with_catalog = not call.query.flag("nocatalog")
         body = self._views.get((token, with_catalog))
         if body is None:
-            began = self._views.generation
+            generation = self._views.generation
             async with self._database.read() as db:
                 rendered = await tokens.render(db, subject, with_catalog=with_catalog)
             body = msgspec.json.encode(rendered)
-            self._views.store((token, with_catalog), body, began)
+            self._views.store((token, with_catalog), body, generation)
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def revoke(self, call: ApiRequest) -> None:
@@ -198,8 +198,8 @@ class Auth:
         reject_other_tokens(call.identity, subject)
         async with self._database.write() as db:
             now_us = self._service.now_us()
-            login = revocations.parent_mark_of(subject)
-            await revocations.add_under_parent(db, login, AUDIT, subject.audit_id, now_us)
+            parent_mark = revocations.parent_mark_of(subject)
+            await revocations.add_under_parent(db, parent_mark, AUDIT, subject.audit_id, now_us)
 
     # -- scopes available to the caller -----------------------------------------------------------
 
@@ -241,10 +241,10 @@ def groups_of(identity: Identity) -> tuple[str, ...]:
 
 
 async def issue_token_response(
-    service: Service, call: ApiRequest, proof: AuthResult, scope: Scope
+    service: Service, call: ApiRequest, auth_result: AuthResult, scope: Scope
 ) -> ApiResponse:
     """Issue a token and return the response that carries it."""
     async with service.database.read() as db:
-        identity = await tokens.identity_for(service, db, proof, scope)
+        identity = await tokens.identity_for(service, db, auth_result, scope)
         body = await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
     return ApiResponse(body, 201, (("X-Subject-Token", tokens.encrypt_token(service, identity)),))

@@ -93,10 +93,10 @@ class Credentials:
         self._vault = service.vault
 
     def routes(self) -> list[Route]:
-        top, item_path = "/v3/credentials", "/v3/credentials/{credential_id}"
+        collection_path, item_path = "/v3/credentials", "/v3/credentials/{credential_id}"
         return [
-            Route("GET", top, "identity:list_credentials", self.list),
-            Route("POST", top, "identity:create_credential", self.create, 201, CREATE),
+            Route("GET", collection_path, "identity:list_credentials", self.list),
+            Route("POST", collection_path, "identity:create_credential", self.create, 201, CREATE),
             Route("GET", item_path, "identity:get_credential", self.show),
             Route("PATCH", item_path, "identity:update_credential", self.update, 200, UPDATE),
             Route("DELETE", item_path, "identity:delete_credential", self.delete, 204),
@@ -108,14 +108,14 @@ class Credentials:
         reject_any(call.identity)
         filters = call.query.exact("user_id", "type")
         async with self._database.read() as db:
-            holders = (
+            user_ids = (
                 [filters["user_id"]]
                 if "user_id" in filters
                 else await credentials.list_user_ids(db)
             )
         visible_user_ids = [
             user_id
-            async for user_id in in_turns(holders, POLICY_BATCH_SIZE)
+            async for user_id in in_turns(user_ids, POLICY_BATCH_SIZE)
             if call.is_allowed("identity:get_credential", credential={"user_id": user_id})
         ]
         async with self._database.read() as db:
@@ -175,20 +175,20 @@ class Credentials:
             self._check_ec2(row, changes)
             if row["type"].lower() == EC2 and "project_id" in changes:
                 check_project(call, changes["project_id"])
-            more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **more}
+            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
+            changes["extra"] = {**row["extra"], **new_extra}
             await credentials.update(db, self._vault, row, changes, self._service.now_us())
         return {"credential": render(call, {**row, **changes})}
 
     def _check_ec2(self, row: Row, changes: Row) -> None:
         """Reject changes to or from the EC2 type, or to its bindings. The keys may change."""
-        was, becomes = (
+        was_ec2, will_be_ec2 = (
             row["type"].lower() == EC2,
             str(changes.get("type", row["type"])).lower() == EC2,
         )
-        if was != becomes:
+        if was_ec2 != will_be_ec2:
             raise bad_request("A credential's type cannot be changed to or from EC2.")
-        if not was or "blob" not in changes:
+        if not was_ec2 or "blob" not in changes:
             return
         old, new = credentials.ec2_blob(row["blob"]), credentials.ec2_blob(changes["blob"])
         for name in credentials.DELEGATION_FIELDS:
@@ -213,11 +213,11 @@ class Ec2Credentials:
         self._vault = service.vault
 
     def routes(self) -> list[Route]:
-        top = "/v3/users/{user_id}/credentials/OS-EC2"
-        item_path = top + "/{credential_id}"
+        collection_path = "/v3/users/{user_id}/credentials/OS-EC2"
+        item_path = collection_path + "/{credential_id}"
         return [
-            Route("GET", top, "identity:ec2_list_credentials", self.list),
-            Route("POST", top, "identity:ec2_create_credential", self.create, 201, EC2_CREATE),
+            Route("GET", collection_path, "identity:ec2_list_credentials", self.list),
+            Route("POST", collection_path, "identity:ec2_create_credential", self.create, 201, EC2_CREATE),
             Route("GET", item_path, "identity:ec2_get_credential", self.show),
             Route("DELETE", item_path, "identity:ec2_delete_credential", self.delete, 204),
         ]

@@ -65,8 +65,8 @@ class Discovery:
 def wants_home(call: ApiRequest) -> bool:
     """Return True if the client accepts JSON Home but not plain JSON."""
     accept = call.request.header("accept") or ""
-    kinds = [part.partition(";")[0].strip() for part in accept.split(",")]
-    return HOME_TYPE in kinds and "application/json" not in kinds
+    media_types = [part.partition(";")[0].strip() for part in accept.split(",")]
+    return HOME_TYPE in media_types and "application/json" not in media_types
 
 
 def home(routes: list[Route]) -> dict[str, dict[str, Any]]:

@@ -27,20 +27,20 @@ class DomainOptions:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, default = "/v3/domains/{domain_id}/config", "/v3/domains/config"
+        config_path, default = "/v3/domains/{domain_id}/config", "/v3/domains/config"
         rule = "identity:{}_domain_config"
-        route_list = [Route("PUT", top, rule.format("create"), self.replace, 201, BODY)]
-        for tail in ("", "/{group}", "/{group}/{option}"):
+        route_list = [Route("PUT", config_path, rule.format("create"), self.replace, 201, BODY)]
+        for suffix in ("", "/{group}", "/{group}/{option}"):
             route_list += [
-                Route("GET", top + tail, rule.format("get"), self.show),
-                Route("PATCH", top + tail, rule.format("update"), self.update, 200, BODY),
-                Route("DELETE", top + tail, rule.format("delete"), self.delete, 204),
+                Route("GET", config_path + suffix, rule.format("get"), self.show),
+                Route("PATCH", config_path + suffix, rule.format("update"), self.update, 200, BODY),
+                Route("DELETE", config_path + suffix, rule.format("delete"), self.delete, 204),
                 Route(
-                    "GET", f"{default}{tail}/default", rule.format("get") + "_default", self.default
+                    "GET", f"{default}{suffix}/default", rule.format("get") + "_default", self.default
                 ),
             ]
-        for tail in ("", "/{option}"):
-            path = f"{top}/security_compliance{tail}"
+        for suffix in ("", "/{option}"):
+            path = f"{config_path}/security_compliance{suffix}"
             route_list.append(
                 Route(
                     "GET", path, "identity:get_security_compliance_domain_config", self.compliance

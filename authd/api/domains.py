@@ -124,8 +124,8 @@ class Domains:
                 changes["description"] = changes["description"] or ""
             if "options" in changes:
                 changes["options"] = immutable.merged(row["options"], changes["options"])
-            more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **more}
+            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
+            changes["extra"] = {**row["extra"], **new_extra}
             await domains.update(db, row, changes, self._service.now_us())
             if "tags" in attributes:
                 await tags.replace(db, row["id"], attributes["tags"])

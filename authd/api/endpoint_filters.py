@@ -53,12 +53,12 @@ class EndpointGroups:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, item_path = f"{TOP}/endpoint_groups", f"{TOP}/endpoint_groups/{{endpoint_group_id}}"
+        collection_path, item_path = f"{TOP}/endpoint_groups", f"{TOP}/endpoint_groups/{{endpoint_group_id}}"
         project_path = item_path + "/projects/{project_id}"
-        check = "identity:get_endpoint_group_in_project"
+        check_rule = "identity:get_endpoint_group_in_project"
         return [
-            Route("GET", top, "identity:list_endpoint_groups", self.list),
-            Route("POST", top, "identity:create_endpoint_group", self.create, 201, CREATE),
+            Route("GET", collection_path, "identity:list_endpoint_groups", self.list),
+            Route("POST", collection_path, "identity:create_endpoint_group", self.create, 201, CREATE),
             Route("GET", item_path, "identity:get_endpoint_group", self.show),
             Route("PATCH", item_path, "identity:update_endpoint_group", self.update, 200, UPDATE),
             Route("DELETE", item_path, "identity:delete_endpoint_group", self.delete, 204),
@@ -75,7 +75,7 @@ class EndpointGroups:
                 self.endpoints,
             ),
             Route("PUT", project_path, "identity:add_endpoint_group_to_project", self.add, 204),
-            Route("GET", project_path, check, self.check),
+            Route("GET", project_path, check_rule, self.check),
             Route(
                 "DELETE",
                 project_path,
@@ -191,13 +191,13 @@ class ProjectEndpoints:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = f"{TOP}/projects/{{project_id}}/endpoints"
-        item_path, check = top + "/{endpoint_id}", "identity:check_endpoint_in_project"
+        collection_path = f"{TOP}/projects/{{project_id}}/endpoints"
+        item_path, check_rule = collection_path + "/{endpoint_id}", "identity:check_endpoint_in_project"
         return [
-            Route("GET", top, "identity:list_endpoints_for_project", self.list),
+            Route("GET", collection_path, "identity:list_endpoints_for_project", self.list),
             Route("PUT", item_path, "identity:add_endpoint_to_project", self.add, 204),
-            Route("GET", item_path, check, self.check, 204),
-            Route("HEAD", item_path, check, self.check, 204),
+            Route("GET", item_path, check_rule, self.check, 204),
+            Route("HEAD", item_path, check_rule, self.check, 204),
             Route("DELETE", item_path, "identity:remove_endpoint_from_project", self.remove, 204),
             Route(
                 "GET",

@@ -57,10 +57,10 @@ class Endpoints:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, item_path = "/v3/endpoints", "/v3/endpoints/{endpoint_id}"
+        collection_path, item_path = "/v3/endpoints", "/v3/endpoints/{endpoint_id}"
         return [
-            Route("GET", top, "identity:list_endpoints", self.list),
-            Route("POST", top, "identity:create_endpoint", self.create, 201, CREATE),
+            Route("GET", collection_path, "identity:list_endpoints", self.list),
+            Route("POST", collection_path, "identity:create_endpoint", self.create, 201, CREATE),
             Route("GET", item_path, "identity:get_endpoint", self.show),
             Route("PATCH", item_path, "identity:update_endpoint", self.update, 200, UPDATE),
             Route("DELETE", item_path, "identity:delete_endpoint", self.delete, 204),
@@ -121,8 +121,8 @@ class Endpoints:
             row = await endpoints.get(db, call.variables["endpoint_id"])
             await self._apply_legacy_region(db, attributes, changes)
             await endpoints.check_references(db, changes)
-            more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **more}
+            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
+            changes["extra"] = {**row["extra"], **new_extra}
             await rows.update(db, endpoints.TABLE, row["id"], changes)
         return {"endpoint": render(call, {**row, **changes})}
 

@@ -202,8 +202,8 @@ class IdentityProviders(_ClientNamedResource):
     async def _create_domain(self, db: Connection, idp_id: str) -> str:
         domain_id = self._service.new_id()
         domain = {"id": domain_id, "name": domain_id, "enabled": True, "options": {}, "extra": {}}
-        text_ = f"Auto generated federated domain for Identity Provider: {idp_id}"
-        await domains.create(db, {**domain, "description": text_})
+        description = f"Auto generated federated domain for Identity Provider: {idp_id}"
+        await domains.create(db, {**domain, "description": description})
         return domain_id
 
     async def _check_remote_ids(self, db: Connection, row: Row) -> None:
@@ -452,13 +452,13 @@ class FederatedLogin:
 
     async def login(self, call: ApiRequest) -> ApiResponse:
         """Issue an unscoped token for the user that the bearer token identifies."""
-        kind, _, token = (call.request.header("authorization") or "").partition(" ")
-        if kind.lower() != "bearer" or not token.strip():
+        scheme, _, token = (call.request.header("authorization") or "").partition(" ")
+        if scheme.lower() != "bearer" or not token.strip():
             raise unauthorized()
         idp_id, protocol_id = call.variables["idp_id"], call.variables["protocol_id"]
         claims = await self._service.oidc.claims(idp_id, token.strip())
-        proof = await users.authenticate(self._service, idp_id, protocol_id, claims)
-        return await issue_token_response(self._service, call, proof, Scope("unscoped"))
+        auth_result = await users.authenticate(self._service, idp_id, protocol_id, claims)
+        return await issue_token_response(self._service, call, auth_result, Scope("unscoped"))
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects that the caller may scope to."""

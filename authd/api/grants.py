@@ -56,24 +56,24 @@ class Grants:
         for actor in ACTORS:
             actor_path = f"{actor}s/{{{actor}_id}}/roles"
             for target in ("project", "domain"):
-                top = f"/v3/{target}s/{{{target}_id}}/{actor_path}"
-                route_list.append(Route("GET", top, "identity:list_grants", self.list))
-                route_list += self._routes_for(top + "/{role_id}", "identity:{}_grant")
-                below = f"/v3/OS-INHERIT/{target}s/{{{target}_id}}/{actor_path}"
+                roles_path = f"/v3/{target}s/{{{target}_id}}/{actor_path}"
+                route_list.append(Route("GET", roles_path, "identity:list_grants", self.list))
+                route_list += self._routes_for(roles_path + "/{role_id}", "identity:{}_grant")
+                inherited_path = f"/v3/OS-INHERIT/{target}s/{{{target}_id}}/{actor_path}"
                 route_list.append(
                     Route(
-                        "GET", f"{below}/inherited_to_projects", "identity:list_grants", self.list
+                        "GET", f"{inherited_path}/inherited_to_projects", "identity:list_grants", self.list
                     )
                 )
                 route_list += self._routes_for(
-                    below + "/{role_id}/inherited_to_projects", "identity:{}_grant"
+                    inherited_path + "/{role_id}/inherited_to_projects", "identity:{}_grant"
                 )
-            top = f"/v3/system/{actor_path}"
+            roles_path = f"/v3/system/{actor_path}"
             route_list.append(
-                Route("GET", top, f"identity:list_system_grants_for_{actor}", self.list)
+                Route("GET", roles_path, f"identity:list_system_grants_for_{actor}", self.list)
             )
             route_list += self._routes_for(
-                top + "/{role_id}", f"identity:{{}}_system_grant_for_{actor}"
+                roles_path + "/{role_id}", f"identity:{{}}_system_grant_for_{actor}"
             )
         return route_list
 
@@ -123,34 +123,34 @@ class Grants:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the roles granted directly to the actor on the target."""
         async with self._database.read() as db:
-            subject = await self._subject(db, call)
+            grant_ref = await self._subject(db, call)
             role_rows = await grants.direct_roles(
-                db, subject.actor, subject.target, inherited=self._inherited(call)
+                db, grant_ref.actor, grant_ref.target, inherited=self._inherited(call)
             )
         return collection(call, "roles", role_rows, role_api.render, "name")
 
     async def create(self, call: ApiRequest) -> None:
         """Grant a role."""
         async with self._database.write() as db:
-            subject = await self._subject(db, call)
-            check_domain(subject)
+            grant_ref = await self._subject(db, call)
+            check_domain(grant_ref)
             await grants.grant(
                 db,
-                subject.actor,
-                subject.target,
-                subject.role_id,
+                grant_ref.actor,
+                grant_ref.target,
+                grant_ref.role_id,
                 inherited=self._inherited(call),
             )
 
     async def check(self, call: ApiRequest) -> None:
         """Check that a role is granted directly to the actor on the target."""
         async with self._database.read() as db:
-            subject = await self._subject(db, call)
+            grant_ref = await self._subject(db, call)
             await grants.check(
                 db,
-                subject.actor,
-                subject.target,
-                subject.role_id,
+                grant_ref.actor,
+                grant_ref.target,
+                grant_ref.role_id,
                 inherited=self._inherited(call),
             )
 
@@ -158,36 +158,36 @@ class Grants:
         """Revoke a role, and delete the application credentials that depended on it."""
         now_us = self._service.now_us()
         async with self._database.write() as db:
-            subject = await self._subject(db, call)
+            grant_ref = await self._subject(db, call)
             await grants.revoke(
                 db,
-                subject.actor,
-                subject.target,
-                subject.role_id,
+                grant_ref.actor,
+                grant_ref.target,
+                grant_ref.role_id,
                 inherited=self._inherited(call),
                 now_us=now_us,
             )
-            for user_id in await grants.get_user_ids(db, subject.actor):
+            for user_id in await grants.get_user_ids(db, grant_ref.actor):
                 await application_credentials.delete_with_lost_roles(db, user_id, now_us)
 
 
-def check_domain(subject: Subject) -> None:
+def check_domain(grant_ref: Subject) -> None:
     """Check that a domain-specific role is not granted outside its domain.
 
     Raises:
         Fault: The target is the system (400) or a project in another domain (403).
     """
-    assert subject.role is not None
-    domain_id = subject.role["domain_id"]
+    assert grant_ref.role is not None
+    domain_id = grant_ref.role["domain_id"]
     if not domain_id:
         return
-    if subject.target == grants.SYSTEM:
+    if grant_ref.target == grants.SYSTEM:
         raise bad_request(
-            f"Role {subject.role_id} is a domain-specific role. Unable to use a "
+            f"Role {grant_ref.role_id} is a domain-specific role. Unable to use a "
             "domain-specific role in a system assignment."
         )
-    if subject.target[0] == "project" and domain_id != subject.target_domain_id:
+    if grant_ref.target[0] == "project" and domain_id != grant_ref.target_domain_id:
         raise forbidden(
-            f"Project {subject.target[1]} must be in the same domain as the role "
-            f"{subject.role_id} being assigned."
+            f"Project {grant_ref.target[1]} must be in the same domain as the role "
+            f"{grant_ref.role_id} being assigned."
         )

@@ -64,19 +64,19 @@ class Groups:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, item_path = "/v3/groups", "/v3/groups/{group_id}"
-        member, check = item_path + "/users/{user_id}", "identity:check_user_in_group"
+        collection_path, item_path = "/v3/groups", "/v3/groups/{group_id}"
+        member_path, check_rule = item_path + "/users/{user_id}", "identity:check_user_in_group"
         return [
-            Route("GET", top, "identity:list_groups", self.list),
-            Route("POST", top, "identity:create_group", self.create, 201, CREATE),
+            Route("GET", collection_path, "identity:list_groups", self.list),
+            Route("POST", collection_path, "identity:create_group", self.create, 201, CREATE),
             Route("GET", item_path, "identity:get_group", self.show),
             Route("PATCH", item_path, "identity:update_group", self.update, 200, UPDATE),
             Route("DELETE", item_path, "identity:delete_group", self.delete, 204),
             Route("GET", f"{item_path}/users", "identity:list_users_in_group", self.members),
-            Route("PUT", member, "identity:add_user_to_group", self.add, 204),
-            Route("GET", member, check, self.check, 204),
-            Route("HEAD", member, check, self.check, 204),
-            Route("DELETE", member, "identity:remove_user_from_group", self.remove, 204),
+            Route("PUT", member_path, "identity:add_user_to_group", self.add, 204),
+            Route("GET", member_path, check_rule, self.check, 204),
+            Route("HEAD", member_path, check_rule, self.check, 204),
+            Route("DELETE", member_path, "identity:remove_user_from_group", self.remove, 204),
             Route(
                 "GET",
                 "/v3/users/{user_id}/groups",
@@ -132,8 +132,8 @@ class Groups:
                 raise bad_request("Cannot change Domain ID.")
             if "description" in changes:
                 changes["description"] = changes["description"] or ""
-            more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **more}
+            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
+            changes["extra"] = {**row["extra"], **new_extra}
             await groups.update(db, row, changes)
         return {"group": render(call, {**row, **changes})}
 

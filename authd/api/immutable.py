@@ -18,8 +18,8 @@ def check_update(kind: str, row: Row, changes: dict[str, Any]) -> None:
     """Reject an update of an immutable resource, unless it only clears the option."""
     if row["options"].get("immutable") is not True:
         return
-    lifts = set(changes) == {"options"} and changes["options"].get("immutable", True) is not True
-    if not lifts:
+    only_clears_option = set(changes) == {"options"} and changes["options"].get("immutable", True) is not True
+    if not only_clears_option:
         raise forbidden(f"The {kind} {row['id']} is immutable: set that option to false first.")
 
 
@@ -31,5 +31,5 @@ def check_delete(kind: str, row: Row) -> None:
 
 def merged(old: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
     """Return the options with `changes` applied. A null value removes an option."""
-    both = {**old, **changes}
-    return {name: value for name, value in both.items() if value is not None}
+    options = {**old, **changes}
+    return {name: value for name, value in options.items() if value is not None}

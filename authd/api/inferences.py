@@ -31,10 +31,10 @@ class Inferences:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/v3/roles/{prior_role_id}/implies"
-        item_path = top + "/{implied_role_id}"
+        collection_path = "/v3/roles/{prior_role_id}/implies"
+        item_path = collection_path + "/{implied_role_id}"
         return [
-            Route("GET", top, "identity:list_implied_roles", self.list),
+            Route("GET", collection_path, "identity:list_implied_roles", self.list),
             Route("PUT", item_path, "identity:create_implied_role", self.create, 201),
             Route("GET", item_path, "identity:get_implied_role", self.show),
             Route("HEAD", item_path, "identity:check_implied_role", self.check, 204),

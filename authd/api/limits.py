@@ -95,11 +95,11 @@ class RegisteredLimits:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, item_path = "/v3/registered_limits", "/v3/registered_limits/{registered_limit_id}"
+        collection_path, item_path = "/v3/registered_limits", "/v3/registered_limits/{registered_limit_id}"
         rule = "identity:{}_registered_limit"
         return [
-            Route("GET", top, rule.format("list") + "s", self.list),
-            Route("POST", top, rule.format("create") + "s", self.create, 201, REGISTER),
+            Route("GET", collection_path, rule.format("list") + "s", self.list),
+            Route("POST", collection_path, rule.format("create") + "s", self.create, 201, REGISTER),
             Route("GET", item_path, rule.format("get"), self.show),
             Route("PATCH", item_path, rule.format("update"), self.update, 200, UPDATE_REGISTERED),
             Route("DELETE", item_path, rule.format("delete"), self.delete, 204),
@@ -164,10 +164,10 @@ class Limits:
         self._model = service.settings.limit_model
 
     def routes(self) -> list[Route]:
-        top, item_path = "/v3/limits", "/v3/limits/{limit_id}"
+        collection_path, item_path = "/v3/limits", "/v3/limits/{limit_id}"
         return [
-            Route("GET", top, "identity:list_limits", self.list),
-            Route("POST", top, "identity:create_limits", self.create, 201, CREATE),
+            Route("GET", collection_path, "identity:list_limits", self.list),
+            Route("POST", collection_path, "identity:create_limits", self.create, 201, CREATE),
             Route("GET", "/v3/limits/model", "identity:get_limit_model", self.model),
             Route("GET", item_path, "identity:get_limit", self.show),
             Route("PATCH", item_path, "identity:update_limit", self.update, 200, UPDATE),

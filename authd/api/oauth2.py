@@ -59,23 +59,23 @@ class OAuth2:
         credential: dict[str, Any] = {"id": client[0], "secret": client[1]}
         try:
             attempt = methods.Attempt(call.request.peer)
-            proof = await methods.application_credential(self._service, credential, attempt)
+            auth_result = await methods.application_credential(self._service, credential, attempt)
             async with self._service.database.read() as db:
-                identity = await tokens.identity_for(self._service, db, proof, Scope())
+                identity = await tokens.identity_for(self._service, db, auth_result, Scope())
         except Fault as fault:
             if fault.status == 429:
                 raise
             return error_response(401, "invalid_client", "Client authentication failed.")
-        lasts_s = (identity.expires_us - identity.issued_us) // 1_000_000
+        lifetime_s = (identity.expires_us - identity.issued_us) // 1_000_000
         token = tokens.encrypt_token(self._service, identity)
-        body = {"access_token": token, "expires_in": lasts_s, "token_type": "Bearer"}
+        body = {"access_token": token, "expires_in": lifetime_s, "token_type": "Bearer"}
         return ApiResponse(body, 200, NO_STORE)
 
 
 def form_of(call: ApiRequest) -> dict[str, str] | None:
     """Return the form fields, or None if the body is not a form or repeats a field."""
-    kind = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
-    if kind != FORM:
+    media_type = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
+    if media_type != FORM:
         return None
     try:
         pairs = parse_qsl(call.raw.decode(), keep_blank_values=True, max_num_fields=16)
@@ -90,11 +90,11 @@ def client_of(authorization: str, fields: dict[str, str]) -> tuple[str, str] | N
 
     Return None if neither or both have them. The header format is in RFC 6749 section 2.3.1.
     """
-    kind, _, text = authorization.partition(" ")
+    scheme, _, text = authorization.partition(" ")
     in_form = "client_id" in fields and "client_secret" in fields
     if not authorization:
         return (fields["client_id"], fields["client_secret"]) if in_form else None
-    if kind.lower() != "basic" or "client_secret" in fields:
+    if scheme.lower() != "basic" or "client_secret" in fields:
         return None
     try:
         name, colon, secret = base64.b64decode(text.strip(), validate=True).decode().partition(":")

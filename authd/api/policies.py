@@ -50,10 +50,10 @@ class Policies:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, item_path = "/v3/policies", "/v3/policies/{policy_id}"
+        base_path, item_path = "/v3/policies", "/v3/policies/{policy_id}"
         return [
-            Route("GET", top, "identity:list_policies", self.list),
-            Route("POST", top, "identity:create_policy", self.create, 201, CREATE),
+            Route("GET", base_path, "identity:list_policies", self.list),
+            Route("POST", base_path, "identity:create_policy", self.create, 201, CREATE),
             Route("GET", item_path, "identity:get_policy", self.show),
             Route("PATCH", item_path, "identity:update_policy", self.update, 200, UPDATE),
             Route("DELETE", item_path, "identity:delete_policy", self.delete, 204),
@@ -91,8 +91,8 @@ class Policies:
         changes, extra = rows.split_extra(call.part("policy"), COLUMNS)
         async with self._database.write() as db:
             row = await policies.get(db, call.variables["policy_id"])
-            more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **more}
+            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
+            changes["extra"] = {**row["extra"], **new_extra}
             await rows.update(db, policies.TABLE, row["id"], changes)
         return {"policy": render(call, {**row, **changes})}
 
@@ -111,9 +111,9 @@ class EndpointPolicies:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/v3/policies/{policy_id}/OS-ENDPOINT-POLICY"
+        base_path = "/v3/policies/{policy_id}/OS-ENDPOINT-POLICY"
         route_list = [
-            Route("GET", f"{top}/endpoints", "identity:list_endpoints_for_policy", self.endpoints),
+            Route("GET", f"{base_path}/endpoints", "identity:list_endpoints_for_policy", self.endpoints),
             Route(
                 "GET",
                 "/v3/endpoints/{endpoint_id}/OS-ENDPOINT-POLICY/policy",
@@ -123,7 +123,7 @@ class EndpointPolicies:
         ]
         for target_type, path in ASSOCIATION_TARGETS.items():
             rule = f"identity:{{}}_policy_association_for_{target_type}"
-            item_path = f"{top}/{path}"
+            item_path = f"{base_path}/{path}"
             route_list += [
                 Route("PUT", item_path, rule.format("create"), self.link, 204),
                 Route("GET", item_path, rule.format("check"), self.check, 204),

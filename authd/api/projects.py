@@ -196,8 +196,8 @@ class Projects:
                 changes["description"] = changes["description"] or ""
             if "options" in changes:
                 changes["options"] = immutable.merged(row["options"], changes["options"])
-            more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **more}
+            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
+            changes["extra"] = {**row["extra"], **new_extra}
             if row["is_domain"]:
                 await domains.update(db, row, changes, self._service.now_us())
             else:
@@ -237,13 +237,13 @@ def check_fixed(row: Row, attributes: dict[str, Any]) -> None:
 def nested(project_id: str, relatives: list[Row], field: str) -> dict[str, Any] | None:
     """Return parent or subtree IDs as nested dictionaries, with None at the leaves."""
     if field == "parents":
-        line: dict[str, Any] | None = None
+        chain: dict[str, Any] | None = None
         for row in reversed(relatives):
-            line = {row["id"]: line}
-        return line
-    below = {
+            chain = {row["id"]: chain}
+        return chain
+    children = {
         row["id"]: nested(row["id"], relatives, field)
         for row in relatives
         if row["parent_id"] == project_id
     }
-    return below or None
+    return children or None

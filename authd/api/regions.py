@@ -44,10 +44,10 @@ class Regions:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, item_path = "/v3/regions", "/v3/regions/{region_id}"
+        collection_path, item_path = "/v3/regions", "/v3/regions/{region_id}"
         return [
-            Route("GET", top, "identity:list_regions", self.list),
-            Route("POST", top, "identity:create_region", self.create, 201, CREATE),
+            Route("GET", collection_path, "identity:list_regions", self.list),
+            Route("POST", collection_path, "identity:create_region", self.create, 201, CREATE),
             Route("GET", item_path, "identity:get_region", self.show),
             Route("PUT", item_path, "identity:create_region", self.create, 201, CREATE),
             Route("PATCH", item_path, "identity:update_region", self.update, 200, UPDATE),
@@ -68,11 +68,11 @@ class Regions:
         call.allow()
         attributes = call.part("region")
         columns, extra = rows.split_extra(attributes, COLUMNS)
-        in_path = call.variables.get("region_id")
-        if in_path is not None and attributes.get("id", in_path) != in_path:
+        path_id = call.variables.get("region_id")
+        if path_id is not None and attributes.get("id", path_id) != path_id:
             raise bad_request("The ids in the path and in the body differ.")
         row: Row = {
-            "id": in_path or attributes.get("id") or self._service.new_id(),
+            "id": path_id or attributes.get("id") or self._service.new_id(),
             "description": columns.get("description") or "",
             "parent_region_id": columns.get("parent_region_id") or None,
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
@@ -103,8 +103,8 @@ class Regions:
                 changes["description"] = changes["description"] or ""
             if "parent_region_id" in changes:
                 changes["parent_region_id"] = changes["parent_region_id"] or None
-            more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **more}
+            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
+            changes["extra"] = {**row["extra"], **new_extra}
             await regions.update(db, row, changes)
         return {"region": render(call, {**row, **changes})}
 

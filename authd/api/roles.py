@@ -117,8 +117,8 @@ class Roles:
                 raise bad_request("Cannot change Domain ID.")
             if "options" in changes:
                 changes["options"] = immutable.merged(row["options"], changes["options"])
-            more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **more}
+            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
+            changes["extra"] = {**row["extra"], **new_extra}
             await roles.update(db, row, changes, self._service.now_us())
         return {"role": render(call, {**row, **changes})}
 

@@ -45,10 +45,10 @@ class Services:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, item_path = "/v3/services", "/v3/services/{service_id}"
+        collection_path, item_path = "/v3/services", "/v3/services/{service_id}"
         return [
-            Route("GET", top, "identity:list_services", self.list),
-            Route("POST", top, "identity:create_service", self.create, 201, CREATE),
+            Route("GET", collection_path, "identity:list_services", self.list),
+            Route("POST", collection_path, "identity:create_service", self.create, 201, CREATE),
             Route("GET", item_path, "identity:get_service", self.show),
             Route("PATCH", item_path, "identity:update_service", self.update, 200, UPDATE),
             Route("DELETE", item_path, "identity:delete_service", self.delete, 204),
@@ -92,8 +92,8 @@ class Services:
         changes, extra = rows.split_extra(call.part("service"), COLUMNS)
         async with self._database.write() as db:
             row = await services.get(db, call.variables["service_id"])
-            more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **more}
+            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
+            changes["extra"] = {**row["extra"], **new_extra}
             await rows.update(db, services.TABLE, row["id"], changes)
         return {"service": render(call, {**row, **changes})}
 

@@ -28,12 +28,12 @@ class Tags:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/v3/projects/{project_id}/tags"
-        item_path = top + "/{value}"
+        collection_path = "/v3/projects/{project_id}/tags"
+        item_path = collection_path + "/{value}"
         return [
-            Route("GET", top, "identity:list_project_tags", self.list),
-            Route("PUT", top, "identity:update_project_tags", self.replace, 200, REPLACE),
-            Route("DELETE", top, "identity:delete_project_tags", self.clear, 204),
+            Route("GET", collection_path, "identity:list_project_tags", self.list),
+            Route("PUT", collection_path, "identity:update_project_tags", self.replace, 200, REPLACE),
+            Route("DELETE", collection_path, "identity:delete_project_tags", self.clear, 204),
             Route("GET", item_path, "identity:get_project_tag", self.check, 204),
             Route("HEAD", item_path, "identity:get_project_tag", self.check, 204),
             Route("PUT", item_path, "identity:create_project_tag", self.add, 201),

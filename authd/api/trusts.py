@@ -82,10 +82,10 @@ class Trusts:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, item_path = "/v3/OS-TRUST/trusts", "/v3/OS-TRUST/trusts/{trust_id}"
+        collection_path, item_path = "/v3/OS-TRUST/trusts", "/v3/OS-TRUST/trusts/{trust_id}"
         return [
-            Route("GET", top, "identity:list_trusts", self.list),
-            Route("POST", top, "identity:create_trust", self.create, 201, CREATE),
+            Route("GET", collection_path, "identity:list_trusts", self.list),
+            Route("POST", collection_path, "identity:create_trust", self.create, 201, CREATE),
             Route("GET", item_path, "identity:get_trust", self.show),
             Route("DELETE", item_path, "identity:delete_trust", self.delete, 204),
             Route("GET", f"{item_path}/roles", "identity:list_roles_for_trust", self.roles),
@@ -140,12 +140,12 @@ class Trusts:
             role_ids = {
                 (await get_role(db, role_ref))["id"] for role_ref in attributes.get("roles", [])
             }
-            source = row
+            root_trust = row
             if identity.trust_id:
-                source = await self._link_to_parent(
+                root_trust = await self._link_to_parent(
                     db, identity.trust_id, attributes, row, role_ids
                 )
-            await self._check_trustor_roles(db, source, row["project_id"], role_ids)
+            await self._check_trustor_roles(db, root_trust, row["project_id"], role_ids)
             await trusts.create(db, row, role_ids)
             return {"trust": await self._render_with_roles(db, call, row)}
 
@@ -166,13 +166,13 @@ class Trusts:
         return parent
 
     async def _check_trustor_roles(
-        self, db: Connection, source: Row, project_id: str | None, role_ids: Collection[str]
+        self, db: Connection, root_trust: Row, project_id: str | None, role_ids: Collection[str]
     ) -> None:
         """Raise a 404 Fault for roles that the original trustor lacks on the project."""
         if not project_id:
             return
         await projects.get(db, project_id)
-        trustor_roles = await grants.effective(db, source["trustor_user_id"], "project", project_id)
+        trustor_roles = await grants.effective(db, root_trust["trustor_user_id"], "project", project_id)
         missing = set(role_ids) - {role["id"] for role in trustor_roles}
         if missing:
             raise not_found("role", ", ".join(sorted(missing)))

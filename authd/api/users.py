@@ -215,8 +215,8 @@ class Users:
                 raise bad_request("Cannot change Domain ID.")
             if "options" in changes:
                 changes["options"] = without_nulls({**row["options"], **changes["options"]})
-            more = {name: extra[name] for name in extra if name not in UNSETTABLE}
-            changes["extra"] = {**row["extra"], **more}
+            new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
+            changes["extra"] = {**row["extra"], **new_extra}
             await check_default_project(db, changes.get("default_project_id"))
             await users.update(db, row, changes, self._service.now_us())
             row |= changes
@@ -241,9 +241,9 @@ class Users:
         async with self._database.read() as db:
             row = await rows.by_id(db, users.TABLE, user_id)
             domain = await rows.by_id(db, domains.TABLE, row["domain_id"]) if row else None
-        usable = row if row and row["enabled"] and domain and domain["enabled"] else None
+        enabled_user = row if row and row["enabled"] and domain and domain["enabled"] else None
         current = await logins.check(
-            self._service, usable, attributes["original_password"], source, expired_too=True
+            self._service, enabled_user, attributes["original_password"], source, expired_too=True
         )
         assert row is not None
         settings, now_us = self._service.settings, self._service.now_us()
@@ -278,8 +278,8 @@ class Users:
         now_us = self._service.now_us()
         if not row["enabled"] or password_rules.inactive(self._service.settings, row, now_us):
             return {"password": "disabled"}
-        is_over = password_rules.expired(row["options"], stored["expires_us"], now_us)
-        return {"password": "expired" if is_over else "right"}
+        is_expired = password_rules.expired(row["options"], stored["expires_us"], now_us)
+        return {"password": "expired" if is_expired else "right"}
 
     async def _set_password(
         self, db: Connection, row: Row, hashed: str, *, self_service: bool = False

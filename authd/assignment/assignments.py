@@ -38,22 +38,22 @@ class AssignmentGraph(NamedTuple):
     domain_roles: frozenset[str]
 
 
-def effective(granted: Iterable[Assignment], world: AssignmentGraph) -> list[Assignment]:
+def effective(granted: Iterable[Assignment], graph: AssignmentGraph) -> list[Assignment]:
     """Return all effective assignments, once for each way in which they are derived."""
     unique: dict[Assignment, None] = {}
     for grant in granted:
-        for placed in _expand_targets(grant, world):
-            for person in _expand_actors(placed, world):
-                for assignment in _expand_roles(person, world):
+        for per_target in _expand_targets(grant, graph):
+            for per_user in _expand_actors(per_target, graph):
+                for assignment in _expand_roles(per_user, graph):
                     unique[assignment] = None
     return list(unique)
 
 
-def _expand_targets(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
+def _expand_targets(grant: Assignment, graph: AssignmentGraph) -> Iterator[Assignment]:
     if not grant.inherited:
         yield grant
         return
-    for project_id in world.below.get(grant.target_id, ()):
+    for project_id in graph.below.get(grant.target_id, ()):
         yield grant._replace(
             target="project",
             target_id=project_id,
@@ -62,25 +62,25 @@ def _expand_targets(grant: Assignment, world: AssignmentGraph) -> Iterator[Assig
         )
 
 
-def _expand_actors(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
+def _expand_actors(grant: Assignment, graph: AssignmentGraph) -> Iterator[Assignment]:
     if grant.actor == "user":
         yield grant
         return
-    for user_id in world.members.get(grant.actor_id, ()):
+    for user_id in graph.members.get(grant.actor_id, ()):
         yield grant._replace(actor="user", actor_id=user_id, via_group=grant.actor_id)
 
 
-def _expand_roles(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
+def _expand_roles(grant: Assignment, graph: AssignmentGraph) -> Iterator[Assignment]:
     visited, level = {grant.role_id}, [grant.role_id]
-    if grant.role_id not in world.domain_roles:
+    if grant.role_id not in graph.domain_roles:
         yield grant
     while level:
-        below = [role_id for prior in level for role_id in world.implied.get(prior, ())]
+        implied_ids = [role_id for prior in level for role_id in graph.implied.get(prior, ())]
         level = []
-        for role_id in below:
+        for role_id in implied_ids:
             if role_id in visited:
                 continue
             visited.add(role_id)
             level.append(role_id)
-            if role_id not in world.domain_roles:
+            if role_id not in graph.domain_roles:
                 yield grant._replace(role_id=role_id, via_role=grant.role_id)

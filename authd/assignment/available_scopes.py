@@ -27,8 +27,8 @@ async def list_available(
     columns = TABLE.c.target, TABLE.c.target_id, TABLE.c.inherited, TABLE.c.role_id
     of_user = grants.is_actor(user_id, tuple(groups))
     granted = await rows.fetch_all(db, sa.select(*columns).where(of_user).distinct())
-    counting = await _effective_role_ids(db, {grant["role_id"] for grant in granted})
-    granted = [grant for grant in granted if grant["role_id"] in counting]
+    effective_ids = await _effective_role_ids(db, {grant["role_id"] for grant in granted})
+    granted = [grant for grant in granted if grant["role_id"] in effective_ids]
     direct = {
         grant["target_id"]
         for grant in granted
@@ -37,9 +37,9 @@ async def list_available(
     query = sa.select(projects.TABLE).where(projects.TABLE.c.id.in_(direct))
     scope_rows = await rows.fetch_all(db, query) if direct else []
     if target == "project":
-        above = {(grant["target"], grant["target_id"]) for grant in granted if grant["inherited"]}
-        for kind, name in sorted(above):
-            scope_rows += await _descendants(db, kind, name)
+        inherited_targets = {(grant["target"], grant["target_id"]) for grant in granted if grant["inherited"]}
+        for target_type, target_id in sorted(inherited_targets):
+            scope_rows += await _descendants(db, target_type, target_id)
     return sorted({row["id"]: row for row in scope_rows}.values(), key=lambda row: str(row["id"]))
 
 
@@ -58,9 +58,9 @@ async def _effective_role_ids(db: Connection, role_ids: Collection[str]) -> set[
     }
 
 
-async def _descendants(db: Connection, kind: str, name: str) -> list[Row]:
+async def _descendants(db: Connection, target_type: str, target_id: str) -> list[Row]:
     """Return all projects in a domain or under a project."""
-    if kind == "domain":
-        return await rows.filter_by(db, projects.TABLE, domain_id=name)
-    row = await rows.by_id(db, projects.TABLE, name)
+    if target_type == "domain":
+        return await rows.filter_by(db, projects.TABLE, domain_id=target_id)
+    row = await rows.by_id(db, projects.TABLE, target_id)
     return [] if row is None else await projects.subtree(db, row)

@@ -45,8 +45,8 @@ async def check_user(db: Connection, call: ApiRequest, user: Row) -> None:
     is_trustee = (trust.trust.c.trustee_user_id == user["id"]) & trust.trust.c.project_id.is_not(
         None
     )
-    lent = await rows.fetch_all(db, DELEGATED_ROLES.where(is_trustee).distinct())
-    await _check(db, call, {"user": {"domain_id": user["domain_id"]}}, granted + lent)
+    delegated = await rows.fetch_all(db, DELEGATED_ROLES.where(is_trustee).distinct())
+    await _check(db, call, {"user": {"domain_id": user["domain_id"]}}, granted + delegated)
 
 
 async def check_group(db: Connection, call: ApiRequest, group: Row) -> None:
@@ -61,28 +61,28 @@ async def check_project(db: Connection, call: ApiRequest, project: Row) -> None:
 
     This check guards disabling and deleting a project.
     """
-    here = (grants.TABLE.c.target == "project") & (grants.TABLE.c.target_id == project["id"])
-    granted = await rows.fetch_all(db, GRANTED.where(here).distinct())
+    on_project = (grants.TABLE.c.target == "project") & (grants.TABLE.c.target_id == project["id"])
+    granted = await rows.fetch_all(db, GRANTED.where(on_project).distinct())
     await _check(db, call, {"user": {"domain_id": project["domain_id"]}}, granted)
 
 
 async def _check(
-    db: Connection, call: ApiRequest, holder: dict[str, Any], role_grants: list[Row]
+    db: Connection, call: ApiRequest, actor_target: dict[str, Any], role_grants: list[Row]
 ) -> None:
     if call.is_allowed("admin_required"):
         return
-    for power in role_grants:
+    for role_grant in role_grants:
         target = {
-            **holder,
-            "role": {"name": power["name"], "domain_id": power["domain_id"] or None},
+            **actor_target,
+            "role": {"name": role_grant["name"], "domain_id": role_grant["domain_id"] or None},
         }
-        if power["target"] == "domain":
-            target["domain"] = {"id": power["target_id"]}
-        elif power["target"] == "project":
-            project_row = await projects.get(db, power["target_id"])
+        if role_grant["target"] == "domain":
+            target["domain"] = {"id": role_grant["target_id"]}
+        elif role_grant["target"] == "project":
+            project_row = await projects.get(db, role_grant["target_id"])
             target["project"] = {"domain_id": project_row["domain_id"] or project_row["id"]}
         if not call.is_allowed(RULE, **target):
             raise forbidden(
                 "You are not authorized to modify a user or group with a role that you cannot "
-                f"grant: {power['name']} on {power['target']} {power['target_id']}."
+                f"grant: {role_grant['name']} on {role_grant['target']} {role_grant['target_id']}."
             )

@@ -129,12 +129,12 @@ async def applies_to_target(db: Connection, target: str, target_id: str) -> sa.C
     if target != "project":
         return direct
     row = await rows.by_id(db, project.project, target_id)
-    above = [parent["id"] for parent in await projects.parents(db, row)] if row else []
-    if not above:
+    ancestor_ids = [parent["id"] for parent in await projects.parents(db, row)] if row else []
+    if not ancestor_ids:
         return direct
     return direct | (
         TABLE.c.target.in_(["project", "domain"])
-        & TABLE.c.target_id.in_(above)
+        & TABLE.c.target_id.in_(ancestor_ids)
         & TABLE.c.inherited.is_(sa.true())
     )
 

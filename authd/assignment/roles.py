@@ -39,9 +39,9 @@ async def create(db: Connection, row: Row) -> None:
     await rows.insert(db, TABLE, row)
 
 
-async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) -> None:
+async def _check_name(db: Connection, domain_id: str, name: str, role_id: str) -> None:
     other = await get_by_name(db, domain_id, name)
-    if other is not None and other["id"] != own_id:
+    if other is not None and other["id"] != role_id:
         raise conflict(
             f"Conflict occurred attempting to store role - Duplicate entry found with name {name}."
         )
@@ -96,10 +96,10 @@ async def closure(db: Connection, role_id: str) -> set[str]:
     """Return the IDs of a role and of all roles that it implies transitively."""
     role_ids, level = {role_id}, [role_id]
     while level:
-        below = await rows.fetch_all(
+        inference_rows = await rows.fetch_all(
             db, sa.select(IMPLIED).where(IMPLIED.c.prior_role_id.in_(level))
         )
-        level = [row["implied_role_id"] for row in below if row["implied_role_id"] not in role_ids]
+        level = [row["implied_role_id"] for row in inference_rows if row["implied_role_id"] not in role_ids]
         role_ids.update(level)
     return role_ids
 
@@ -110,12 +110,12 @@ async def stop_implying(db: Connection, prior: Row, implied: Row, now_us: int) -
     Raises:
         Fault: The rule does not exist (404).
     """
-    gone = await rows.delete(
+    deleted = await rows.delete(
         db,
         IMPLIED,
         IMPLIED.c.prior_role_id == prior["id"],
         IMPLIED.c.implied_role_id == implied["id"],
     )
-    if not gone:
+    if not deleted:
         raise not_found("role inference", f"{prior['id']} implies {implied['id']}")
     await revocations.add(db, ROLE, implied["name"], now_us)

@@ -70,13 +70,13 @@ async def get_effective_policy_id(db: Connection, endpoint: Row) -> str | None:
     service.
     """
     service_id, region_id = endpoint["service_id"], endpoint["region_id"]
-    places = [{"endpoint_id": endpoint["id"], "service_id": "", "region_id": ""}]
+    targets = [{"endpoint_id": endpoint["id"], "service_id": "", "region_id": ""}]
     while region_id:
-        places.append({"endpoint_id": "", "service_id": service_id, "region_id": region_id})
+        targets.append({"endpoint_id": "", "service_id": service_id, "region_id": region_id})
         region = await rows.by_id(db, regions.TABLE, region_id)
         region_id = region["parent_region_id"] if region else None
-    places.append({"endpoint_id": "", "service_id": service_id, "region_id": ""})
-    for target in places:
+    targets.append({"endpoint_id": "", "service_id": service_id, "region_id": ""})
+    for target in targets:
         association = await rows.fetch_one(
             db, sa.select(LINKS.c.policy_id).where(*_target_conditions(target))
         )

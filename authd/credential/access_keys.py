@@ -42,21 +42,21 @@ async def get_signer(service: Service, access: str) -> tuple[str, Identity] | No
         user = await methods.find_user(db, Name(id=key["user_id"]))
         if user is None:
             return None
-        proof = AuthResult(user, ("ec2credential",))
+        auth_result = AuthResult(user, ("ec2credential",))
         if key["application_credential_id"]:
             row = await rows.by_id(db, application_credential, key["application_credential_id"])
             now_us = service.now_us()
             if row is None or (row["expires_us"] is not None and now_us >= row["expires_us"]):
                 return None
-            proof = proof._replace(application_credential=row)
+            auth_result = auth_result._replace(application_credential=row)
         elif key["trust_id"]:
             row = await rows.by_id(db, trusts.TABLE, key["trust_id"])
             if row is None or trusts.has_ended(row, service.now_us()):
                 return None
-            proof = proof._replace(trust=row)
+            auth_result = auth_result._replace(trust=row)
         scope = Scope("project", Name(id=key["project_id"]))
         try:
-            identity = await tokens.identity_for(service, db, proof, scope)
+            identity = await tokens.identity_for(service, db, auth_result, scope)
         except Fault:
             return None
     if identity.project_id != key["project_id"]:
@@ -99,10 +99,10 @@ async def _lookup_access_key(service: Service, access: str) -> KeyReply | None:
             if identity is None:
                 return None
             identity = msgspec.structs.replace(identity, access_key=access)
-            allowed = (await policies.documents(db, user),)
-            return KeyReply(key["secret"], identity, policies=allowed, account_number=number)
-    person = await get_signer(service, access)
-    return None if person is None else KeyReply(*person, account_number=number)
+            policy_sets = (await policies.documents(db, user),)
+            return KeyReply(key["secret"], identity, policies=policy_sets, account_number=number)
+    signer = await get_signer(service, access)
+    return None if signer is None else KeyReply(*signer, account_number=number)
 
 
 async def _lookup_role_session(
@@ -115,12 +115,12 @@ async def _lookup_role_session(
         identity = await _identity(service, db, role, f"{role['name']}/{session.name}")
         if identity is None:
             return None
-        allowed: tuple[tuple[str, ...], ...] = (await policies.documents(db, role),)
+        policy_sets: tuple[tuple[str, ...], ...] = (await policies.documents(db, role),)
         number = await numbers.get_number(db, role["project_id"])
     return KeyReply(
         session.secret,
         msgspec.structs.replace(identity, access_key=session.parent),
-        policies=(*allowed, (session.policy,)) if session.policy else allowed,
+        policies=(*policy_sets, (session.policy,)) if session.policy else policy_sets,
         role=members.full_name(role),
         account_number=number,
         ends_us=session.ends_us,
@@ -133,10 +133,10 @@ async def _identity(service: Service, db: Connection, member: Row, name: str) ->
 
     Return None if its project or domain is missing or disabled.
     """
-    home = await rows.by_id(db, project, member["project_id"])
-    if home is None or not home["enabled"]:
+    project_row = await rows.by_id(db, project, member["project_id"])
+    if project_row is None or not project_row["enabled"]:
         return None
-    domain = await rows.by_id(db, project, home["domain_id"] or home["id"])
+    domain = await rows.by_id(db, project, project_row["domain_id"] or project_row["id"])
     if domain is None or not domain["enabled"]:
         return None
     now_us = service.now_us()
@@ -144,8 +144,8 @@ async def _identity(service: Service, db: Connection, member: Row, name: str) ->
         user_id=member["id"],
         user_name=name,
         user_domain_id=domain["id"],
-        project_id=home["id"],
-        project_name=home["name"],
+        project_id=project_row["id"],
+        project_name=project_row["name"],
         project_domain_id=domain["id"],
         methods=("ec2credential",),
         issued_us=now_us,

@@ -70,19 +70,19 @@ async def create(
     row: Row,
     role_ids: Sequence[str],
     rules: Sequence[dict[str, Any]],
-    maker: Row | None = None,
+    parent: Row | None = None,
 ) -> None:
     """Create an application credential.
 
     Each entry of `rules` is the `id` of an existing rule or a complete new rule. A credential
-    created by another one (`maker`) may not outlive it or allow additional requests.
+    created by another one (`parent`) may not outlive it or allow additional requests.
 
     Raises:
         Fault: A limit or restriction is violated (403), a rule is unknown (404), or the name is in
             use (409).
     """
-    if maker is not None:
-        _limit_expiry(row, maker)
+    if parent is not None:
+        _limit_expiry(row, parent)
     if await get_by_name(db, row["user_id"], row["name"]) is not None:
         raise conflict(
             "Conflict occurred attempting to store application_credential - Duplicate entry "
@@ -102,28 +102,28 @@ async def create(
         for position, rule_id in enumerate(rule_ids)
     ]
     await rows.insert_all(db, RULE_LINKS, links)
-    if maker is not None and maker["limited"]:
-        await _check_rules_within_parent(db, row, maker)
+    if parent is not None and parent["limited"]:
+        await _check_rules_within_parent(db, row, parent)
 
 
-def _limit_expiry(row: Row, maker: Row) -> None:
-    """Default the expiry to that of `maker`, and raise a 403 Fault if it is later."""
+def _limit_expiry(row: Row, parent: Row) -> None:
+    """Default the expiry to that of `parent`, and raise a 403 Fault if it is later."""
     if row["expires_us"] is None:
-        row["expires_us"] = maker["expires_us"]
-    elif maker["expires_us"] is not None and row["expires_us"] > maker["expires_us"]:
+        row["expires_us"] = parent["expires_us"]
+    elif parent["expires_us"] is not None and row["expires_us"] > parent["expires_us"]:
         raise forbidden(
             "An application credential must not expire later than the credential that creates it."
         )
 
 
-async def _check_rules_within_parent(db: Connection, row: Row, maker: Row) -> None:
-    """Raise a 403 Fault unless the credential's rules are a subset of `maker`'s."""
+async def _check_rules_within_parent(db: Connection, row: Row, parent: Row) -> None:
+    """Raise a 403 Fault unless the credential's rules are a subset of `parent`'s."""
     parent_rules, child_rules = [
         {
             (type_of(rule["service"]), rule["method"], rule["path"])
             for rule in await get_rules(db, credential["id"])
         }
-        for credential in (maker, row)
+        for credential in (parent, row)
     ]
     if not child_rules or not child_rules <= parent_rules:
         raise forbidden(
@@ -142,7 +142,7 @@ async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]
     existing_ids = {row["id"] for row in existing}
     ids_by_parts = {tuple(row[name] for name in RULE_PARTS): row["id"] for row in existing}
     rule_ids: dict[str, None] = {}
-    fresh: list[Row] = []
+    new_rules: list[Row] = []
     for rule in rules:
         parts = tuple(rule.get(name) for name in RULE_PARTS)
         if None in parts:
@@ -152,16 +152,16 @@ async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]
             continue
         if parts not in ids_by_parts:
             ids_by_parts[parts] = rule["id"]
-            fresh.append(
+            new_rules.append(
                 {"id": rule["id"], "user_id": user_id, **dict(zip(RULE_PARTS, parts, strict=True))}
             )
         rule_ids[ids_by_parts[parts]] = None
-    if len(existing) + len(fresh) > RULES_PER_USER_MAX:
+    if len(existing) + len(new_rules) > RULES_PER_USER_MAX:
         raise forbidden(
             f"A user can have at most {RULES_PER_USER_MAX} access rules; delete some that are "
             "not used."
         )
-    await rows.insert_all(db, RULES, fresh)
+    await rows.insert_all(db, RULES, new_rules)
     return list(rule_ids)
 
 

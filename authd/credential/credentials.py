@@ -91,9 +91,9 @@ async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
     }
 
 
-async def list_for_user(db: Connection, vault: Vault, user_id: str, kind: str) -> list[Row]:
+async def list_for_user(db: Connection, vault: Vault, user_id: str, credential_type: str) -> list[Row]:
     """Return a user's decrypted credentials of one type, such as `ec2` or `totp`."""
-    credential_rows = await rows.filter_by(db, TABLE, user_id=user_id, type=kind)
+    credential_rows = await rows.filter_by(db, TABLE, user_id=user_id, type=credential_type)
     return [decrypt_row(vault, row) for row in credential_rows]
 
 
@@ -103,15 +103,15 @@ async def list_user_ids(db: Connection) -> list[str]:
     return [str(name) for name in result.scalars()]
 
 
-async def list_for_users(db: Connection, user_ids: Sequence[str], kind: str | None) -> list[Row]:
+async def list_for_users(db: Connection, user_ids: Sequence[str], credential_type: str | None) -> list[Row]:
     """Return the users' encrypted credentials, sorted by ID, optionally of one type only."""
     credential_rows: list[Row] = []
     for start in range(0, len(user_ids), USER_BATCH_SIZE):
         statement = sa.select(TABLE).where(
             TABLE.c.user_id.in_(user_ids[start : start + USER_BATCH_SIZE])
         )
-        if kind is not None:
-            statement = statement.where(TABLE.c.type == kind)
+        if credential_type is not None:
+            statement = statement.where(TABLE.c.type == credential_type)
         credential_rows += await rows.fetch_all(db, statement)
     return sorted(credential_rows, key=lambda row: str(row["id"]))
 
@@ -129,8 +129,8 @@ async def create(db: Connection, vault: Vault, row: Row) -> None:
         )
     if await rows.by_id(db, TABLE, row["id"]) is not None:
         raise conflict(f"Conflict occurred attempting to store credential - {row['id']} exists.")
-    sealed = await _encrypt_row(db, vault, row)
-    await rows.insert(db, TABLE, sealed)
+    encrypted = await _encrypt_row(db, vault, row)
+    await rows.insert(db, TABLE, encrypted)
 
 
 async def _encrypt_row(db: Connection, vault: Vault, row: Row) -> Row:

@@ -51,17 +51,17 @@ def child_depth(parent_depth: int, attributes: dict[str, Any]) -> int:
     return parent_depth - 1
 
 
-def child_expiry(parent_us: int | None, wanted_us: int | None) -> int | None:
+def child_expiry(parent_us: int | None, requested_us: int | None) -> int | None:
     """Return a redelegated trust's expiry, which defaults to its parent's.
 
     Raises:
         Fault: The requested expiry is later than the parent's (403).
     """
-    if wanted_us is None or parent_us is None:
-        return parent_us if wanted_us is None else wanted_us
-    if wanted_us > parent_us:
+    if requested_us is None or parent_us is None:
+        return parent_us if requested_us is None else requested_us
+    if requested_us > parent_us:
         raise forbidden("Requested expiration time is more than redelegated trust can provide")
-    return wanted_us
+    return requested_us
 
 
 def check_child(

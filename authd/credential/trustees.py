@@ -11,25 +11,25 @@ from core.api.fault import forbidden, not_found
 from core.sql import rows
 
 
-async def with_trust(service: Service, proof: AuthResult, trust_id: str) -> AuthResult:
+async def with_trust(service: Service, auth_result: AuthResult, trust_id: str) -> AuthResult:
     """Bind a trustee's authentication result to a trust, and consume one use.
 
     Raises:
         Fault: The trust is missing or expired (404), or has another trustee or no uses left (403).
     """
-    if proof.application_credential is not None or proof.trust is not None:
+    if auth_result.application_credential is not None or auth_result.trust is not None:
         raise forbidden("Delegated tokens cannot use a trust.")
     now_us = service.now_us()
     async with service.database.write() as db:
         row = await rows.by_id(db, trust, trust_id)
         if row is None or (row["expires_us"] is not None and now_us >= row["expires_us"]):
             raise not_found("trust", trust_id)
-        if row["trustee_user_id"] != proof.user["id"]:
+        if row["trustee_user_id"] != auth_result.user["id"]:
             raise forbidden("User is not a trustee.")
-        left = row["remaining_uses"]
-        if left is not None:
-            if left <= 0:
+        remaining_uses = row["remaining_uses"]
+        if remaining_uses is not None:
+            if remaining_uses <= 0:
                 raise forbidden("The trust has no remaining uses.")
-            changes = {"remaining_uses": left - 1}
+            changes = {"remaining_uses": remaining_uses - 1}
             await db.execute(sa.update(trust).where(trust.c.id == trust_id).values(changes))
-    return proof._replace(trust=row)
+    return auth_result._replace(trust=row)

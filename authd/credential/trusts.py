@@ -52,12 +52,12 @@ async def create(db: Connection, row: Row, role_ids: Collection[str]) -> None:
     Raises:
         Fault: The trustor has too many trusts (403).
     """
-    below = TABLE.alias()
-    over = (TABLE.c.expires_us <= row["created_us"]) | (TABLE.c.remaining_uses == 0)
-    alone = ~sa.exists().where(below.c.redelegated_trust_id == TABLE.c.id)
-    parent = TABLE.c.redelegated_trust_id == row["redelegated_trust_id"]
-    siblings = (TABLE.c.trustor_user_id == row["trustor_user_id"], parent)
-    await rows.delete(db, TABLE, *siblings, over, alone)
+    children = TABLE.alias()
+    ended = (TABLE.c.expires_us <= row["created_us"]) | (TABLE.c.remaining_uses == 0)
+    childless = ~sa.exists().where(children.c.redelegated_trust_id == TABLE.c.id)
+    same_parent = TABLE.c.redelegated_trust_id == row["redelegated_trust_id"]
+    siblings = (TABLE.c.trustor_user_id == row["trustor_user_id"], same_parent)
+    await rows.delete(db, TABLE, *siblings, ended, childless)
     if await rows.count(db, TABLE, *siblings) >= PER_USER_MAX:
         raise forbidden(f"A user can create at most {PER_USER_MAX} trusts; delete some first.")
     await rows.insert(db, TABLE, row)
@@ -93,8 +93,8 @@ async def delete_of_project(db: Connection, project_id: str, now_us: int) -> Non
 
 async def delete_of_role(db: Connection, role_id: str, now_us: int) -> None:
     """Delete all trusts that delegate a role."""
-    lending = sa.select(ROLES.c.trust_id).where(ROLES.c.role_id == role_id)
-    await _delete_where(db, TABLE.c.id.in_(lending), now_us)
+    trust_ids = sa.select(ROLES.c.trust_id).where(ROLES.c.role_id == role_id)
+    await _delete_where(db, TABLE.c.id.in_(trust_ids), now_us)
 
 
 async def _delete_where(db: Connection, condition: sa.ColumnElement[bool], now_us: int) -> None:

@@ -35,20 +35,20 @@ class Vault:
         key = self._keyring.primary
         assert key is not None
         nonce = self._env.random_bytes(NONCE_BYTES)
-        sealed = key.cipher.encrypt(nonce, blob.encode(), _DOMAIN + name.encode())
-        return key.print + nonce + sealed
+        encrypted = key.cipher.encrypt(nonce, blob.encode(), _DOMAIN + name.encode())
+        return key.print + nonce + encrypted
 
-    def decrypt(self, name: str, sealed: bytes) -> str:
+    def decrypt(self, name: str, encrypted: bytes) -> str:
         """Decrypt a blob.
 
         Raises:
             Corrupt: The key is missing, or the row was tampered with.
         """
-        mark, rest = sealed[:PRINT_BYTES], sealed[PRINT_BYTES:]
-        key = self._keyring.keys.get(mark)
+        fingerprint, rest = encrypted[:PRINT_BYTES], encrypted[PRINT_BYTES:]
+        key = self._keyring.keys.get(fingerprint)
         if key is None:
             self._keyring.load()
-            key = self._keyring.keys.get(mark)
+            key = self._keyring.keys.get(fingerprint)
         if key is None:
             raise Corrupt(
                 "NoKey", f"the key of credential {name} is not in {self._keyring.directory}"

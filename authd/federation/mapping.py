@@ -94,7 +94,7 @@ def check_rules(rules: Any) -> None:
     """Raise a 400 Fault if the mapping rules are invalid."""
     RULES(rules, "mapping.rules")
     for rule in rules:
-        passed_on = 0
+        value_count = 0
         for remote in rule["remote"]:
             kinds = [kind for kind in KINDS if kind in remote]
             if len(kinds) > 1:
@@ -102,11 +102,11 @@ def check_rules(rules: Any) -> None:
                     "A remote rule can have only one of any_one_of, not_any_of, blacklist, "
                     "whitelist."
                 )
-            passed_on += not kinds or kinds[0] in {"blacklist", "whitelist"}
+            value_count += not kinds or kinds[0] in {"blacklist", "whitelist"}
             if remote.get("regex"):
                 _check_patterns(remote[kinds[0]] if kinds else [])
         for match in PLACEHOLDER.finditer(repr(rule["local"])):
-            if int(match[1]) >= passed_on:
+            if int(match[1]) >= value_count:
                 raise bad_request(f"The local rule uses {match[0]}, which no remote rule provides.")
 
 
@@ -153,14 +153,14 @@ def map_claims(
     if not users:
         raise unauthorized("No mapping rule matches this federated user.")
     user = users[0]
-    name, own_id = _single(user.get("name", "")), _single(user.get("id", ""))
-    if not name and not own_id:
+    name, user_id = _single(user.get("name", "")), _single(user.get("id", ""))
+    if not name and not user_id:
         raise unauthorized("No mapping rule matches this federated user.")
     return MappingResult(
         MappedUser(
             user.get("type", "ephemeral"),
-            own_id,
-            name or own_id,
+            user_id,
+            name or user_id,
             _single(user.get("email", "")),
             user.get("domain", {}),
         ),
@@ -178,25 +178,25 @@ def requirements(
     remote: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str]]
 ) -> Values | None:
     """Return the values that a rule's requirements yield, or None if one fails."""
-    passed: list[Sequence[str]] = []
-    for need in remote:
-        values = claims.get(need["type"])
+    yielded: list[Sequence[str]] = []
+    for requirement in remote:
+        values = claims.get(requirement["type"])
         if values is None:
             return None
-        regex = bool(need.get("regex"))
-        if "any_one_of" in need:
-            if not any(_matches(value, need["any_one_of"], regex=regex) for value in values):
+        regex = bool(requirement.get("regex"))
+        if "any_one_of" in requirement:
+            if not any(_matches(value, requirement["any_one_of"], regex=regex) for value in values):
                 return None
-        elif "not_any_of" in need:
-            if any(_matches(value, need["not_any_of"], regex=regex) for value in values):
+        elif "not_any_of" in requirement:
+            if any(_matches(value, requirement["not_any_of"], regex=regex) for value in values):
                 return None
-        elif "blacklist" in need:
-            passed.append([v for v in values if not _matches(v, need["blacklist"], regex=regex)])
-        elif "whitelist" in need:
-            passed.append([v for v in values if _matches(v, need["whitelist"], regex=regex)])
+        elif "blacklist" in requirement:
+            yielded.append([v for v in values if not _matches(v, requirement["blacklist"], regex=regex)])
+        elif "whitelist" in requirement:
+            yielded.append([v for v in values if _matches(v, requirement["whitelist"], regex=regex)])
         else:
-            passed.append(values)
-    return passed
+            yielded.append(values)
+    return yielded
 
 
 def _matches(value: str, patterns: Sequence[str], *, regex: bool) -> bool:
@@ -216,9 +216,9 @@ def _substitute(local: Any, values: Values) -> Any:
         return [_substitute(value, values) for value in local]
     if not isinstance(local, str):
         return local
-    alone = PLACEHOLDER.fullmatch(local)
-    if alone is not None:
-        substitutes = values[int(alone[1])]
+    full_match = PLACEHOLDER.fullmatch(local)
+    if full_match is not None:
+        substitutes = values[int(full_match[1])]
         return substitutes[0] if len(substitutes) == 1 else list(substitutes)
     return PLACEHOLDER.sub(lambda match: ";".join(values[int(match[1])]), local)
 

@@ -110,9 +110,9 @@ class OpenIdConnect:
             claims = await self._introspect(provider, metadata, token)
         userinfo = metadata.document.get("userinfo_endpoint")
         if userinfo and "sub" in claims:
-            more = await self._userinfo(str(userinfo), token)
-            if more.get("sub") == claims["sub"]:
-                claims = {**more, **claims}
+            userinfo_claims = await self._userinfo(str(userinfo), token)
+            if userinfo_claims.get("sub") == claims["sub"]:
+                claims = {**userinfo_claims, **claims}
         return {**claims, "iss": provider.issuer}
 
     async def _verify_jwt(
@@ -180,8 +180,8 @@ class OpenIdConnect:
 
         metadata = self._metadata_cache.get(provider.issuer)
         now_us = self._env.wall_us()
-        fresh_us = KEYS_REFETCH_US if again else KEYS_FRESH_US
-        if metadata is not None and now_us - metadata.fetched_us < fresh_us:
+        max_age_us = KEYS_REFETCH_US if again else KEYS_FRESH_US
+        if metadata is not None and now_us - metadata.fetched_us < max_age_us:
             return metadata
         base = provider.issuer.rstrip("/")
         document = await self._fetch(f"{base}/.well-known/openid-configuration", {})
@@ -251,9 +251,9 @@ def _is_for(provider: Provider, claims: Mapping[str, Any]) -> bool:
 
 def _is_timely(claims: Mapping[str, Any], now_s: float) -> bool:
     """Return True if the current time is within the token's `nbf` and `exp`."""
-    end, begin = claims.get("exp", now_s + 1), claims.get("nbf", 0)
+    expires_s, not_before_s = claims.get("exp", now_s + 1), claims.get("nbf", 0)
     return (
-        isinstance(end, int | float)
-        and isinstance(begin, int | float)
-        and begin - LEEWAY_S <= now_s < end + LEEWAY_S
+        isinstance(expires_s, int | float)
+        and isinstance(not_before_s, int | float)
+        and not_before_s - LEEWAY_S <= now_s < expires_s + LEEWAY_S
     )

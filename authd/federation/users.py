@@ -66,22 +66,22 @@ async def authenticate(
     )
 
 
-async def _domain_id(db: Connection, domain_ref: Any, default: str) -> str:
+async def _domain_id(db: Connection, domain_ref: Any, default_domain_id: str) -> str:
     if domain_ref.get("id"):
         return str(domain_ref["id"])
     if domain_ref.get("name"):
         row = await domains.get_by_name(db, domain_ref["name"])
         return row["id"] if row else ""
-    return default
+    return default_domain_id
 
 
-async def _local_user(db: Connection, mapped_user: MappedUser, default: str) -> Row:
+async def _local_user(db: Connection, mapped_user: MappedUser, default_domain_id: str) -> Row:
     """Return an existing local user, or raise a 401 Fault."""
     if mapped_user.id:
         row = await rows.by_id(db, users.TABLE, mapped_user.id)
     else:
         row = await users.get_by_name(
-            db, await _domain_id(db, mapped_user.domain, default), mapped_user.name
+            db, await _domain_id(db, mapped_user.domain, default_domain_id), mapped_user.name
         )
     if row is None:
         raise unauthorized()
@@ -122,7 +122,7 @@ async def _shadow_user(
     return row
 
 
-async def _groups(db: Connection, mapped: MappingResult, default: str) -> list[str]:
+async def _groups(db: Connection, mapped: MappingResult, default_domain_id: str) -> list[str]:
     """Return the IDs of the mapped groups that exist."""
     group_ids = [
         group_id
@@ -130,7 +130,7 @@ async def _groups(db: Connection, mapped: MappingResult, default: str) -> list[s
         if await rows.by_id(db, group, group_id) is not None
     ]
     for name, domain in mapped.groups:
-        domain_id = await _domain_id(db, domain, default)
+        domain_id = await _domain_id(db, domain, default_domain_id)
         group_ids += [
             row["id"] for row in await rows.filter_by(db, group, domain_id=domain_id, name=name)
         ]

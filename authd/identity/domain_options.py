@@ -137,8 +137,8 @@ async def store(db: Connection, vault: Vault, domain_id: str, options: Options) 
         for option, value in values.items():
             stored = value
             if (section, option) in SECRET:
-                sealed = vault.encrypt(f"{domain_id}/{section}/{option}", str(value))
-                stored = base64.b64encode(sealed).decode()
+                ciphertext = vault.encrypt(f"{domain_id}/{section}/{option}", str(value))
+                stored = base64.b64encode(ciphertext).decode()
             await remove(db, domain_id, section, option)
             await rows.insert(
                 db,

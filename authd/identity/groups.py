@@ -36,9 +36,9 @@ async def create(db: Connection, row: Row) -> None:
     await rows.insert(db, TABLE, row)
 
 
-async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) -> None:
+async def _check_name(db: Connection, domain_id: str, name: str, group_id: str) -> None:
     other = await get_by_name(db, domain_id, name)
-    if other is not None and other["id"] != own_id:
+    if other is not None and other["id"] != group_id:
         raise conflict(
             f"Conflict occurred attempting to store group - Duplicate entry found with name {name}."
         )
@@ -116,9 +116,9 @@ async def remove(db: Connection, group_id: str, user_id: str, now_us: int) -> No
     Raises:
         Fault: The user is not in the group (404).
     """
-    gone = await rows.delete(
+    deleted = await rows.delete(
         db, MEMBERSHIP, MEMBERSHIP.c.group_id == group_id, MEMBERSHIP.c.user_id == user_id
     )
-    if not gone:
+    if not deleted:
         raise not_found("user in group", user_id)
     await revocations.add(db, USER, user_id, now_us)

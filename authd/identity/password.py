@@ -31,9 +31,9 @@ WORKERS = 2
 class Hasher:
     """Creation and verification of password hashes."""
 
-    def __init__(self, env: Env, familiar: KnownAddresses) -> None:
+    def __init__(self, env: Env, known_addresses: KnownAddresses) -> None:
         self._env = env
-        self._known_addresses = familiar
+        self._known_addresses = known_addresses
         self._argon2 = argon2.PasswordHasher(PASSES, MEMORY_KIB, 1, type=Type.ID)
         self._dummy = ""
         self._queue = FairQueue(WORKERS)
@@ -71,12 +71,12 @@ class Hasher:
         Raises:
             Fault: The source has too many queued requests (429).
         """
-        question = (source, password, stored)
-        verification = self._in_progress.get(question)
+        key = (source, password, stored)
+        verification = self._in_progress.get(key)
         if verification is None:
-            verification = asyncio.create_task(self._verify(*question))
-            self._in_progress[question] = verification
-            verification.add_done_callback(lambda _: self._in_progress.pop(question))
+            verification = asyncio.create_task(self._verify(*key))
+            self._in_progress[key] = verification
+            verification.add_done_callback(lambda _: self._in_progress.pop(key))
         return await asyncio.shield(verification)  # Other callers may share this task.
 
     async def _verify(self, source: LoginSource, password: str, stored: str | None) -> bool:
@@ -84,8 +84,8 @@ class Hasher:
         async with self._queue.slot(source, familiar=source in self._known_addresses):
             if not self._dummy:
                 self._dummy = await self.hash_now("")
-            against = self._dummy if stored is None else stored
-            matches = await self._env.offload(lambda: self._verify_now(password, against))
+            expected_hash = self._dummy if stored is None else stored
+            matches = await self._env.offload(lambda: self._verify_now(password, expected_hash))
         return matches and stored is not None
 
     def _verify_now(self, password: str, stored: str) -> bool:

@@ -56,8 +56,8 @@ def locked(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
 
 def failures_after(settings: Settings, user: dict[str, Any], now_us: int) -> int:
     """Return the failure count after one more, restarting after an expired lockout."""
-    over = now_us >= user["failed_us"] + settings.lockout_duration_s * SECOND_US
-    if user["failed_count"] >= settings.lockout_failure_attempts and over:
+    lockout_expired = now_us >= user["failed_us"] + settings.lockout_duration_s * SECOND_US
+    if user["failed_count"] >= settings.lockout_failure_attempts and lockout_expired:
         return 1
     return int(user["failed_count"]) + 1
 
@@ -74,13 +74,13 @@ def check_age(settings: Settings, current: dict[str, Any], now_us: int) -> None:
     """Raise a 400 Fault if the user last changed the password too recently."""
     if not settings.minimum_password_age_days or not current["self_service"]:
         return
-    left_us = current["created_us"] + settings.minimum_password_age_days * DAY_US - now_us
-    if left_us > 0:
+    remaining_us = current["created_us"] + settings.minimum_password_age_days * DAY_US - now_us
+    if remaining_us > 0:
         raise bad_request(
             "You cannot change your password at this time due to the minimum password age. "
             "Once you change your password, it must be used for "
             f"{settings.minimum_password_age_days} day(s) before it can be changed. Please "
-            f"try again in {-(-left_us // DAY_US)} day(s) or contact your administrator to "
+            f"try again in {-(-remaining_us // DAY_US)} day(s) or contact your administrator to "
             "reset your password."
         )
 

@@ -39,9 +39,9 @@ async def create(db: Connection, row: Row) -> None:
     await rows.insert(db, TABLE, row)
 
 
-async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) -> None:
+async def _check_name(db: Connection, domain_id: str, name: str, user_id: str) -> None:
     other = await get_by_name(db, domain_id, name)
-    if other is not None and other["id"] != own_id:
+    if other is not None and other["id"] != user_id:
         raise conflict(
             f"Conflict occurred attempting to store user - Duplicate entry found with name {name}."
         )
@@ -82,8 +82,8 @@ async def with_expiry(db: Connection, user_rows: list[Row]) -> list[Row]:
     statement = sa.select(PASSWORDS.c.user_id, PASSWORDS.c.expires_us).where(
         PASSWORDS.c.id.in_(newest)
     )
-    ends = {row["user_id"]: row["expires_us"] for row in await rows.fetch_all(db, statement)}
-    return [{**row, "expires_us": ends.get(row["id"])} for row in user_rows]
+    expiry_by_user = {row["user_id"]: row["expires_us"] for row in await rows.fetch_all(db, statement)}
+    return [{**row, "expires_us": expiry_by_user.get(row["id"])} for row in user_rows]
 
 
 async def set_password(

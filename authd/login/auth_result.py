@@ -37,16 +37,16 @@ def combine(first: AuthResult, second: AuthResult) -> AuthResult:
     """
     if first.user["id"] != second.user["id"]:
         raise unauthorized()
-    ends = [result.expires_us for result in (first, second) if result.expires_us is not None]
-    reads = [result.read_us for result in (first, second) if result.read_us]
+    expiries = [result.expires_us for result in (first, second) if result.expires_us is not None]
+    read_times = [result.read_us for result in (first, second) if result.read_us]
     return AuthResult(
         first.user,
         tuple(dict.fromkeys(first.methods + second.methods)),
-        min(ends) if ends else None,
+        min(expiries) if expiries else None,
         first.chain_id or second.chain_id,
         first.federation or second.federation,
         first.application_credential or second.application_credential,
         first.trust or second.trust,
         first.thumbprint or second.thumbprint,
-        min(reads, default=0),
+        min(read_times, default=0),
     )

@@ -43,18 +43,18 @@ class WaitQueue:
         if self._tickets:
             return self._tickets.popleft()
         name = next(iter(self._children))
-        line = self._children.pop(name)
-        ticket = line.pop()
-        if line.length:
-            self._children[name] = line
+        child = self._children.pop(name)
+        ticket = child.pop()
+        if child.length:
+            self._children[name] = child
         return ticket
 
     def waiting(self, path: Sequence[str]) -> int:
         """Return the number of tickets waiting under `path`."""
         if not path:
             return self.length
-        line = self._children.get(path[0])
-        return 0 if line is None else line.waiting(path[1:])
+        child = self._children.get(path[0])
+        return 0 if child is None else child.waiting(path[1:])
 
 
 def _path(source: LoginSource, *, familiar: bool) -> tuple[str, str, str]:
@@ -67,8 +67,8 @@ class FairQueue:
     In all methods, `familiar` is True if the source has authenticated successfully before.
     """
 
-    def __init__(self, places: int) -> None:
-        self._free = places
+    def __init__(self, slots: int) -> None:
+        self._free = slots
         self._queue = WaitQueue()
 
     @contextlib.asynccontextmanager

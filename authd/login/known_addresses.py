@@ -31,8 +31,8 @@ def login_source_of(address: str, name: str) -> LoginSource:
     if ":" not in address:
         return LoginSource(address, name)
     ipv6_address = IPv6Address(address.partition("%")[0])
-    half = IPv6Network((int(ipv6_address), HALF_BITS), strict=False)
-    return LoginSource(str(ipv6_address.ipv4_mapped or half), name)
+    prefix = IPv6Network((int(ipv6_address), HALF_BITS), strict=False)
+    return LoginSource(str(ipv6_address.ipv4_mapped or prefix), name)
 
 
 class KnownAddresses:

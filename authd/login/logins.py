@@ -45,13 +45,13 @@ async def check(
             stored = await users.current_password(db, user["id"])
     matches = await service.hasher.verify(password, stored["hash"] if stored else None, source)
     # Key by user ID, regardless of the name that the client used.
-    here = source._replace(name=user["id"]) if user else source
-    familiar = service.known_addresses.failures(here)
-    matches = await _record_attempt(service, user if stored else None, familiar, fits=matches)
+    user_source = source._replace(name=user["id"]) if user else source
+    address_failures = service.known_addresses.failures(user_source)
+    matches = await _record_attempt(service, user if stored else None, address_failures, fits=matches)
     if not matches or user is None or stored is None:
         raise unauthorized()
     service.known_addresses.record_success(source)
-    service.known_addresses.record_success(here)
+    service.known_addresses.record_success(user_source)
     now_us = service.now_us()
     if not expired_too and password_rules.expired(user["options"], stored["expires_us"], now_us):
         raise unauthorized(
@@ -61,7 +61,7 @@ async def check(
 
 
 async def _record_attempt(
-    service: Service, user: Row | None, familiar: Row | None, *, fits: bool
+    service: Service, user: Row | None, address_failures: Row | None, *, fits: bool
 ) -> bool:
     """Update the failure counts, and return whether the login may proceed.
 
@@ -75,14 +75,14 @@ async def _record_attempt(
         async with service.database.write() as db:
             # Read again, because concurrent attempts may have changed the count.
             current = await rows.by_id(db, users.TABLE, user["id"]) if user else None
-            open_here = current is not None and _open_here(settings, current, familiar, now_us)
-            if familiar is not None and current is not None and not fits:
-                address_state = {**current, **familiar}
+            exempt = current is not None and _open_here(settings, current, address_failures, now_us)
+            if address_failures is not None and current is not None and not fits:
+                address_state = {**current, **address_failures}
                 count = password_rules.failures_after(settings, address_state, now_us)
-                familiar.update(failed_count=count, failed_us=now_us)
+                address_failures.update(failed_count=count, failed_us=now_us)
             if current is None or password_rules.locked(settings, current, now_us):
                 await _dummy_write(db)
-                return fits and open_here
+                return fits and exempt
             count = 0 if fits else password_rules.failures_after(settings, current, now_us)
             if count != current["failed_count"] or not fits:
                 await rows.update(
@@ -93,17 +93,17 @@ async def _record_attempt(
     return fits
 
 
-def _open_here(settings: Settings, user: Row, familiar: Row | None, now_us: int) -> bool:
+def _open_here(settings: Settings, user: Row, address_failures: Row | None, now_us: int) -> bool:
     """Return True if a known address exempts the user from the account lockout."""
-    return familiar is not None and not password_rules.locked(
-        settings, {**user, **familiar}, now_us
+    return address_failures is not None and not password_rules.locked(
+        settings, {**user, **address_failures}, now_us
     )
 
 
 async def _dummy_write(db: Connection) -> None:
     """Perform a no-op write that takes as long as recording a failure."""
-    same = sa.update(project).where(project.c.id == DEFAULT).values(enabled=project.c.enabled)
-    await db.execute(same)
+    no_op_update = sa.update(project).where(project.c.id == DEFAULT).values(enabled=project.c.enabled)
+    await db.execute(no_op_update)
 
 
 async def _record_activity(service: Service, user: Row, now_us: int) -> None:

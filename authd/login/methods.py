@@ -151,10 +151,10 @@ async def totp(service: Service, payload: dict[str, Any], attempt: Attempt) -> A
     return AuthResult(row, ("totp",))
 
 
-def _is_totp_allowed(user: Row, before: AuthResult | None) -> bool:
+def _is_totp_allowed(user: Row, previous: AuthResult | None) -> bool:
     """Return True if TOTP is a second factor here, or is allowed as the only one."""
-    if before is not None:
-        return bool(before.user["id"] == user["id"])
+    if previous is not None:
+        return bool(previous.user["id"] == user["id"])
     return frozenset({"totp"}) in mfa_rules.rules_of(user["options"])
 
 

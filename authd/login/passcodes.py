@@ -29,10 +29,10 @@ DOUBLINGS_MAX = 10
 
 def blocked_until_us(record: Row) -> int:
     """Return the time until which the user's codes are rejected, or 0 if not blocked."""
-    over = int(record["failed_count"]) - TRIES
-    if over < 0:
+    excess_failures = int(record["failed_count"]) - TRIES
+    if excess_failures < 0:
         return 0
-    return int(record["failed_us"]) + min(WAIT_US << min(over, DOUBLINGS_MAX), WAIT_US_MAX)
+    return int(record["failed_us"]) + min(WAIT_US << min(excess_failures, DOUBLINGS_MAX), WAIT_US_MAX)
 
 
 async def consume(

@@ -36,12 +36,12 @@ def name_of(reference: Any, where: str, *, with_domain: bool = True) -> Name:
     """
     if not isinstance(reference, dict):
         raise bad_request(f"Expecting to find {where} as an object.")
-    own_id, name = reference.get("id"), reference.get("name")
-    for value in (own_id, name):
+    entity_id, name = reference.get("id"), reference.get("name")
+    for value in (entity_id, name):
         if value is not None and (not isinstance(value, str) or not value):
             raise bad_request(f"Expecting to find a string that is not empty in {where}.")
-    if own_id is not None:
-        return Name(id=own_id)
+    if entity_id is not None:
+        return Name(id=entity_id)
     if name is None:
         raise bad_request(f"Expecting to find id or name in {where}.")
     if not with_domain:

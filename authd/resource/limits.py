@@ -16,11 +16,11 @@ LIMITS = limit.limit
 PROJECTS = project.project
 
 
-async def get_registered(db: Connection, name: str) -> Row:
+async def get_registered(db: Connection, limit_id: str) -> Row:
     """Return a registered limit by ID, or raise a 404 Fault."""
-    row = await rows.by_id(db, REGISTERED, name)
+    row = await rows.by_id(db, REGISTERED, limit_id)
     if row is None:
-        raise not_found("registered limit", name)
+        raise not_found("registered limit", limit_id)
     return row
 
 
@@ -156,24 +156,24 @@ async def check(db: Connection, limit_id: str, model: str) -> None:
         Fault: The limit violates the model (403), which rolls back the transaction.
     """
     row = await get(db, limit_id)
-    same = [
+    same_resource = [
         other
         for other in await list_all(db)
         if other["registered_limit_id"] == row["registered_limit_id"]
     ]
     if row["domain_id"]:
-        below = [
+        project_limits = [
             other["resource_limit"]
-            for other in same
+            for other in same_resource
             if other["project_domain_id"] == row["domain_id"]
         ]
-        limit_models.check_domain(model, row["resource_limit"], below)
+        limit_models.check_domain(model, row["resource_limit"], project_limits)
         return
-    above = [
-        other["resource_limit"] for other in same if other["domain_id"] == row["project_domain_id"]
+    domain_limits = [
+        other["resource_limit"] for other in same_resource if other["domain_id"] == row["project_domain_id"]
     ]
     registered = await get_registered(db, row["registered_limit_id"])
-    bound = above[0] if above else registered["default_limit"]
+    bound = domain_limits[0] if domain_limits else registered["default_limit"]
     limit_models.check_project(model, row["resource_limit"], bound)
 
 

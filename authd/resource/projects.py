@@ -54,9 +54,9 @@ async def subtree(db: Connection, row: Row) -> list[Row]:
     level = [row["id"]]
     while level:
         statement = sa.select(TABLE).where(TABLE.c.parent_id.in_(level)).order_by(TABLE.c.id)
-        below = await rows.fetch_all(db, statement)
-        descendants += below
-        level = [child["id"] for child in below]
+        children = await rows.fetch_all(db, statement)
+        descendants += children
+        level = [child["id"] for child in children]
     return descendants
 
 
@@ -71,20 +71,20 @@ async def create(db: Connection, row: Row) -> None:
     domain = await domains.get(db, row["domain_id"])
     if (parent["id"] if parent["is_domain"] else parent["domain_id"]) != domain["id"]:
         raise bad_request("The parent of a project must be in the same domain.")
-    line = [parent, *await parents(db, parent)]
-    if not all(ancestor["enabled"] for ancestor in line):
+    ancestors = [parent, *await parents(db, parent)]
+    if not all(ancestor["enabled"] for ancestor in ancestors):
         raise forbidden(
             f"Cannot create project in a branch containing a disabled project: {parent['id']}."
         )
-    if len(line) > TREE_DEPTH_MAX:
+    if len(ancestors) > TREE_DEPTH_MAX:
         raise forbidden(f"Max hierarchy depth reached for the branch of {parent['id']}.")
     await _check_name(db, row["domain_id"], row["name"], row["id"])
     await rows.insert(db, TABLE, {**row, "is_domain": False})
 
 
-async def _check_name(db: Connection, domain_id: str, name: str, own_id: str) -> None:
+async def _check_name(db: Connection, domain_id: str, name: str, project_id: str) -> None:
     other = await get_by_name(db, domain_id, name)
-    if other is not None and other["id"] != own_id:
+    if other is not None and other["id"] != project_id:
         raise conflict(
             "Conflict occurred attempting to store project - it is not permitted to have two "
             f"projects with the same name in the same domain: {name}."

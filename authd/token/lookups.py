@@ -82,14 +82,14 @@ class Lookups:
             raise unauthorized()
         try:
             attempt = methods.Attempt(call.source)
-            proof = await methods.password(self._service, {"user": user_ref}, attempt)
+            auth_result = await methods.password(self._service, {"user": user_ref}, attempt)
         except Fault as fault:
             if fault.status == 429:
                 raise Unavailable("Busy", fault.message) from None
             raise
         scope = Scope("project", Name(name=project, domain_id=DEFAULT)) if colon else Scope()
         async with self._service.database.read() as db:
-            identity = await tokens.identity_for(self._service, db, proof, scope)
+            identity = await tokens.identity_for(self._service, db, auth_result, scope)
         if not identity.project_id:
             raise unauthorized()
         return wire.LoginReply(tokens.encrypt_token(self._service, identity), identity)

@@ -29,9 +29,9 @@ Lookup = Callable[[bytes], Awaitable[msgspec.Struct | None]]
 class RevocationFeed:
     """Server for `EVENTS` and for the lookups registered by operation code."""
 
-    def __init__(self, service: Service, key: bytes, look_ups: dict[int, Lookup]) -> None:
+    def __init__(self, service: Service, key: bytes, lookups: dict[int, Lookup]) -> None:
         self._service = service
-        self._lookups = look_ups
+        self._lookups = lookups
         # Additional handlers on this socket, by operation code.
         self.others: dict[int, FrameHandler] = {}
         self._server = FrameServer(service.env, key, self._handle)
@@ -56,8 +56,8 @@ class RevocationFeed:
         """Wake the waiting followers if the commit added revocations, which is rare."""
         if self._service.revoked.last != self._last_announced:
             self._last_announced = self._service.revoked.last
-            news, self._new_events = self._new_events, asyncio.Event()
-            news.set()
+            wakeup, self._new_events = self._new_events, asyncio.Event()
+            wakeup.set()
 
     async def _watch(self) -> None:
         while True:
@@ -69,14 +69,14 @@ class RevocationFeed:
             await self._committed()
 
     def _handle(self, connection: ServerConnection, frame: Frame) -> None:
-        other = self.others.get(frame.operation)
-        if other is not None:
-            other(connection, frame)
+        handler = self.others.get(frame.operation)
+        if handler is not None:
+            handler(connection, frame)
             return
         self._start(self._dispatch(connection, frame))
 
-    def _start(self, work: Awaitable[None]) -> None:
-        task = asyncio.ensure_future(work)
+    def _start(self, coroutine: Awaitable[None]) -> None:
+        task = asyncio.ensure_future(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -107,16 +107,16 @@ class RevocationFeed:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (wire.POLL_S if call.wait else 0)
         while True:
-            news = self._new_events
+            wakeup = self._new_events
             async with self._service.database.read() as db:
                 new_events = await revocations.after(db, call.after)
-            left = deadline - loop.time()
-            if new_events or left <= 0:
+            remaining_s = deadline - loop.time()
+            if new_events or remaining_s <= 0:
                 synced = len(new_events) < revocations.BATCH
                 events = tuple((e.number, e.kind, e.key, e.until_us) for e in new_events)
                 return wire.EventsReply(events, synced)
             try:
-                async with asyncio.timeout(left):
-                    await news.wait()
+                async with asyncio.timeout(remaining_s):
+                    await wakeup.wait()
             except TimeoutError:
                 continue

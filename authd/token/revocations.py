@@ -49,8 +49,8 @@ async def add_under_parent(
     """
     name = "/".join(parent)
     if await rows.count(db, revocation, revocation.c.parent == name) >= PER_PARENT_MAX:
-        same = (revocation.c.kind == parent[0], revocation.c.key == parent[1])
-        await rows.delete(db, revocation, revocation.c.parent == name, *same)
+        is_parent_event = (revocation.c.kind == parent[0], revocation.c.key == parent[1])
+        await rows.delete(db, revocation, revocation.c.parent == name, *is_parent_event)
         kind, key = parent
     await add(db, kind, key, until_us, name)
 

@@ -31,7 +31,7 @@ from core.sql.rows import Row
 
 
 async def identity_for(
-    service: Service, db: Connection, proof: AuthResult, scope: Scope
+    service: Service, db: Connection, auth_result: AuthResult, scope: Scope
 ) -> Identity:
     """Return the identity for an authentication result and a scope.
 
@@ -39,33 +39,33 @@ async def identity_for(
         Fault: The user has no role on the scope or lacks a required factor (401), or a trust is
             unusable (403).
     """
-    if not mfa_rules.satisfied(proof.user["options"], proof.methods):
+    if not mfa_rules.satisfied(auth_result.user["options"], auth_result.methods):
         raise unauthorized()
     now_us = service.now_us()
     expires_us = now_us + TOKEN_LIFETIME_S * 1_000_000
-    if proof.expires_us is not None:
-        expires_us = min(expires_us, proof.expires_us)
+    if auth_result.expires_us is not None:
+        expires_us = min(expires_us, auth_result.expires_us)
     audit_ids = [audit_text(service.env.random_bytes(16))]
-    if proof.chain_id:
-        audit_ids.append(proof.chain_id)
-    if proof.application_credential is not None:
-        target = await _application_target(db, proof.application_credential, scope)
-    elif proof.trust is not None:
-        target = await _trust_target(db, proof.trust)
-        trust_end = proof.trust["expires_us"]
-        expires_us = expires_us if trust_end is None else min(expires_us, trust_end)
+    if auth_result.chain_id:
+        audit_ids.append(auth_result.chain_id)
+    if auth_result.application_credential is not None:
+        target = await _application_target(db, auth_result.application_credential, scope)
+    elif auth_result.trust is not None:
+        target = await _trust_target(db, auth_result.trust)
+        trust_expires_us = auth_result.trust["expires_us"]
+        expires_us = expires_us if trust_expires_us is None else min(expires_us, trust_expires_us)
     else:
-        target = await _target(db, proof, scope)
+        target = await _target(db, auth_result, scope)
     attributes = {
-        "user_id": proof.user["id"],
-        "user_name": proof.user["name"],
-        "user_domain_id": proof.user["domain_id"],
-        "methods": proof.methods,
-        "issued_us": proof.read_us or now_us,
+        "user_id": auth_result.user["id"],
+        "user_name": auth_result.user["name"],
+        "user_domain_id": auth_result.user["domain_id"],
+        "methods": auth_result.methods,
+        "issued_us": auth_result.read_us or now_us,
         "expires_us": expires_us,
         "audit_ids": tuple(audit_ids),
-        "federation": proof.federation,
-        "thumbprint": proof.thumbprint,
+        "federation": auth_result.federation,
+        "thumbprint": auth_result.thumbprint,
     }
     return Identity(**{**attributes, **target})
 
@@ -112,14 +112,14 @@ async def _trust_target(db: Connection, trust_row: Row) -> dict[str, Any]:
     project = await _project(db, Scope("project", Name(id=trust_row["project_id"])))
     trustor_roles = await grants.effective(db, trustor["id"], "project", project["id"])
     link = trust_role
-    lends = await rows.fetch_all(
+    link_rows = await rows.fetch_all(
         db, sa.select(link.c.role_id).where(link.c.trust_id == trust_row["id"])
     )
-    role_ids = {row["role_id"] for row in lends}
+    role_ids = {row["role_id"] for row in link_rows}
     if not role_ids.issubset({role["id"] for role in trustor_roles}):
         raise forbidden("The trustor no longer has the roles of the trust.")
-    lent = await grants.with_implied(db, {r["id"]: r for r in trustor_roles if r["id"] in role_ids})
-    names = tuple(role["name"] for role in lent)
+    delegated_roles = await grants.with_implied(db, {r["id"]: r for r in trustor_roles if r["id"] in role_ids})
+    names = tuple(role["name"] for role in delegated_roles)
     return {**target, **_project_attributes(project), "roles": names}
 
 
@@ -131,48 +131,48 @@ def _project_attributes(project: Row) -> dict[str, Any]:
     }
 
 
-async def _target(db: Connection, proof: AuthResult, scope: Scope) -> dict[str, Any]:
+async def _target(db: Connection, auth_result: AuthResult, scope: Scope) -> dict[str, Any]:
     """Return the scope and roles as Identity attributes."""
     if scope.kind == "":
-        return await _default_target(db, proof)
+        return await _default_target(db, auth_result)
     if scope.kind == "project":
         project = await _project(db, scope)
-        role_names = await _roles(db, proof, "project", project["id"])
+        role_names = await _roles(db, auth_result, "project", project["id"])
         return {**_project_attributes(project), "roles": role_names}
     if scope.kind == "domain":
         domain = await _domain(db, scope.name.id, scope.name.name)
         return {
             "domain_id": domain["id"],
-            "roles": await _roles(db, proof, "domain", domain["id"]),
+            "roles": await _roles(db, auth_result, "domain", domain["id"]),
         }
     if scope.kind == "system":
-        return {"system": True, "roles": await _roles(db, proof, "system", "system")}
+        return {"system": True, "roles": await _roles(db, auth_result, "system", "system")}
     return {}
 
 
-async def _default_target(db: Connection, proof: AuthResult) -> dict[str, Any]:
+async def _default_target(db: Connection, auth_result: AuthResult) -> dict[str, Any]:
     """Return the attributes of the user's default project, or {} if it is unusable."""
-    user = proof.user
+    user = auth_result.user
     project_id = user["default_project_id"]
     project = await rows.by_id(db, projects.TABLE, project_id) if project_id else None
     if project is None or not project["enabled"]:
         return {}
     role_rows = await grants.effective(
-        db, user["id"], "project", project["id"], group_ids=_groups(proof)
+        db, user["id"], "project", project["id"], group_ids=_groups(auth_result)
     )
     if not role_rows:
         return {}
     return {**_project_attributes(project), "roles": tuple(role["name"] for role in role_rows)}
 
 
-def _groups(proof: AuthResult) -> tuple[str, ...]:
+def _groups(auth_result: AuthResult) -> tuple[str, ...]:
     """Return the federated group IDs of an authentication result."""
-    return proof.federation[2] if proof.federation else ()
+    return auth_result.federation[2] if auth_result.federation else ()
 
 
-async def _roles(db: Connection, proof: AuthResult, target: str, target_id: str) -> tuple[str, ...]:
-    user = proof.user
-    role_rows = await grants.effective(db, user["id"], target, target_id, group_ids=_groups(proof))
+async def _roles(db: Connection, auth_result: AuthResult, target: str, target_id: str) -> tuple[str, ...]:
+    user = auth_result.user
+    role_rows = await grants.effective(db, user["id"], target, target_id, group_ids=_groups(auth_result))
     if not role_rows:
         raise unauthorized(f"User {user['id']} has no access to the requested {target}.")
     return tuple(role["name"] for role in role_rows)

@@ -31,8 +31,8 @@ class DaemonNodes:
 
     def stop(self) -> None:
         """Close all connections."""
-        for line in (self._local, *self._remote.values()):
-            line.stop()
+        for client in (self._local, *self._remote.values()):
+            client.stop()
 
     def _member(self, name: str) -> Member | None:
         return None if self._trust is None else self._trust.roster().member(name)
@@ -50,9 +50,9 @@ class DaemonNodes:
         member = self._member(node)
         if member is None:
             raise NotFound("NoNode", f"node {node} no longer exists")
-        line = self._remote.get(member.address)
-        if line is None:
-            line = DaemonExports(self._env, member.address, self._key, trust=self._trust, node=node)
-            line.start()
-            self._remote[member.address] = line
-        return line
+        client = self._remote.get(member.address)
+        if client is None:
+            client = DaemonExports(self._env, member.address, self._key, trust=self._trust, node=node)
+            client.start()
+            self._remote[member.address] = client
+        return client

@@ -83,12 +83,12 @@ class ExportManager:
         if spools is None:
             raise Corrupt("NoBootId", "cannot read the kernel boot ID (is /proc mounted?)")
         self._spools = spools
-        served = read_exports_file(path)  # The file contains only this node's exports.
-        self._calls = {call.name: call for call in served.exports}
-        self._relay_calls = {call.name: call for call in served.relays}
-        earlier = {call.volume_id: f"node {node}" for call in served.exports if not is_view(call)}
+        exports_file = read_exports_file(path)  # The file contains only this node's exports.
+        self._calls = {call.name: call for call in exports_file.exports}
+        self._relay_calls = {call.name: call for call in exports_file.relays}
+        legacy_owners = {call.volume_id: f"node {node}" for call in exports_file.exports if not is_view(call)}
         # Releases up to 2026 used one owner name for all volumes.
-        self._owners = served.owners or earlier
+        self._owners = exports_file.owners or legacy_owners
         self._relays: dict[str, Relay] = {}
         self._restoring: set[asyncio.Task[None]] = set()
         self._disks: dict[tuple[str, str, int], _SharedDisk] = {}
@@ -111,15 +111,15 @@ class ExportManager:
         async with self._lock:
             if not is_view(call):
                 await self._close_lost(call.volume_id)
-            before = self._calls.get(call.name)
-            if before is not None and not is_same(before, call):
+            existing = self._calls.get(call.name)
+            if existing is not None and not is_same(existing, call):
                 raise Conflict(
                     "ExportExists", f"export {call.name} already exists with different parameters"
                 )
             export = self._server.export(call.name)
             if export is None:
-                export = await self._begin(call, new=before is None)
-            if before != call:
+                export = await self._begin(call, new=existing is None)
+            if existing != call:
                 export.limit(call.limits)
                 self._write(calls={**self._calls, call.name: call})
             return self._info(export)
@@ -201,8 +201,8 @@ class ExportManager:
         if name in self._relay_calls:
             self._write(
                 relays={
-                    relay_name: it
-                    for relay_name, it in self._relay_calls.items()
+                    relay_name: relay_call
+                    for relay_name, relay_call in self._relay_calls.items()
                     if relay_name != name
                 }
             )
@@ -456,8 +456,8 @@ class ExportManager:
         Spooled writes reach a volume only when its export is restored.
         """
         for call in self._calls.values():
-            served = is_view(call) or self._server.export(call.name) is not None
-            if call.volume_id in volume_ids and not served:
+            is_served = is_view(call) or self._server.export(call.name) is not None
+            if call.volume_id in volume_ids and not is_served:
                 raise Unavailable("NotServedYet", f"export {call.name} has not been restored yet")
 
     def _exports(self, volume_ids: Sequence[str]) -> list[Export]:
@@ -524,12 +524,12 @@ class ExportManager:
         calls = self._calls if calls is None else calls
         relays = self._relay_calls if relays is None else relays
         owners = self._owners if owners is None else owners
-        served = ExportsFile(
+        exports_file = ExportsFile(
             [call for _, call in sorted(calls.items())],
             [relay_call for _, relay_call in sorted(relays.items())],
             owners,
         )
-        write_durably(self._path, with_sum(msgspec.json.encode(served)))
+        write_durably(self._path, with_sum(msgspec.json.encode(exports_file)))
         self._calls, self._relay_calls, self._owners = calls, relays, owners
 
 

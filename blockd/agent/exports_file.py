@@ -36,13 +36,13 @@ def read_exports_file(path: Path) -> ExportsFile:
     except FileNotFoundError:
         return ExportsFile()
     except (Corrupt, msgspec.MsgspecError, UnicodeDecodeError) as error:
-        aside = path.with_suffix(".damaged")
-        path.replace(aside)
+        damaged_path = path.with_suffix(".damaged")
+        path.replace(damaged_path)
         log.error(
             "%s cannot be read (%s) and was renamed to %s: its volumes are not exported until "
             "they are attached again",
             path,
             error,
-            aside.name,
+            damaged_path.name,
         )
         return ExportsFile()

@@ -37,7 +37,7 @@ async def serve(data: Path) -> None:
     library = volumes_on(env, ClusterStore(cluster), installation.volume_keys)
     volumes = library.for_service(BLOCK_STORAGE)
     server = NbdServer(installation.volume_sockets)
-    host = ExportManager(
+    manager = ExportManager(
         volumes,
         server,
         installation.data / "block" / EXPORTS,
@@ -45,21 +45,21 @@ async def serve(data: Path) -> None:
         key=secrets.cluster_key,
     )
     trust = Trust(installation.identity) if config.cluster_listen is not None else None
-    host.address = reach_of(config)
-    host.port = await listen(
+    manager.address = reach_of(config)
+    manager.port = await listen(
         server, binding_of(config), installation.data / "block" / PORT, tls_of(trust)
     )
-    calls = RpcServer(env, secrets.cluster_key, host)
-    await calls.frames.listen(installation.block_socket)
+    rpc_server = RpcServer(env, secrets.cluster_key, manager)
+    await rpc_server.frames.listen(installation.block_socket)
     await cluster.wait_up(CONNECT_S)
     metrics_port = await daemon.serve_metrics(Metrics(lambda: {"block_exports": len(server.names)}))
-    daemon.report_ready({"nbd": host.port, "metrics": metrics_port})
-    tasks = [asyncio.create_task(host.restore()), asyncio.create_task(host.watch())]
+    daemon.report_ready({"nbd": manager.port, "metrics": metrics_port})
+    tasks = [asyncio.create_task(manager.restore()), asyncio.create_task(manager.watch())]
     await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:
         task.cancel()
-    calls.frames.close()
-    await host.stop()
+    rpc_server.frames.close()
+    await manager.stop()
     cluster.close()
 
 

@@ -68,30 +68,30 @@ class Relay:
         task = asyncio.current_task()
         assert task is not None
         self._connections.add(task)
-        far_writer = None
+        upstream_writer = None
         try:
             async with asyncio.timeout(HANDSHAKE_S):
                 writer.write(Negotiation.greeting())
                 flags = await reader.readexactly(4)
-                far_reader, far_writer = await asyncio.open_connection(
+                upstream_reader, upstream_writer = await asyncio.open_connection(
                     *self._address, limit=PIECE_BYTES
                 )
-                await self._start_tls(far_reader, far_writer, flags)
-            ways = (_copy_stream(reader, far_writer), _copy_stream(far_reader, writer))
-            both = [asyncio.ensure_future(way) for way in ways]
+                await self._start_tls(upstream_reader, upstream_writer, flags)
+            copies = (_copy_stream(reader, upstream_writer), _copy_stream(upstream_reader, writer))
+            copy_tasks = [asyncio.ensure_future(copy) for copy in copies]
             try:
-                await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(copy_tasks, return_when=asyncio.FIRST_COMPLETED)
             finally:
-                for way in both:
-                    way.cancel()
-                await asyncio.gather(*both, return_exceptions=True)
+                for copy in copy_tasks:
+                    copy.cancel()
+                await asyncio.gather(*copy_tasks, return_exceptions=True)
         except (OSError, TimeoutError, asyncio.IncompleteReadError, Corrupt) as error:
             log.info("cannot reach %s at %s port %d: %s", self._name, *self._address, error)
         finally:
             self._connections.discard(task)
-            for end in (writer, far_writer):
-                if end is not None:
-                    end.close()
+            for stream in (writer, upstream_writer):
+                if stream is not None:
+                    stream.close()
 
     async def _start_tls(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, flags: bytes
@@ -109,6 +109,6 @@ class Relay:
 
 async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Copy data from `reader` to `writer` until end of file."""
-    while piece := await reader.read(PIECE_BYTES):
-        writer.write(piece)
+    while data := await reader.read(PIECE_BYTES):
+        writer.write(data)
         await writer.drain()

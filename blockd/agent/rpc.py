@@ -30,16 +30,16 @@ Verb = Callable[[Any], Awaitable[msgspec.Struct | None]]
 class RpcServer:
     """RPC server for callers that have authenticated with the installation's key."""
 
-    def __init__(self, env: Env, key: bytes, host: ExportManager) -> None:
+    def __init__(self, env: Env, key: bytes, manager: ExportManager) -> None:
         self.frames = FrameServer(env, key, self.handle)
         self._tasks: set[asyncio.Task[None]] = set()
-        self._host = host
+        self._host = manager
         self._verbs: dict[int, tuple[type[msgspec.Struct] | None, Verb]] = {
             wire.OPEN: (wire.OpenCall, self._open),
-            wire.CLOSE: (wire.CloseCall, lambda call: host.close(call.name)),
-            wire.FLUSH: (wire.FlushCall, lambda call: host.flush(call.volume_ids)),
-            wire.RESIZE: (wire.ResizeCall, lambda call: host.resize(call.volume_id, call.size)),
-            wire.SNAPSHOT: (wire.SnapshotCall, lambda call: host.snapshot(call.pairs)),
+            wire.CLOSE: (wire.CloseCall, lambda call: manager.close(call.name)),
+            wire.FLUSH: (wire.FlushCall, lambda call: manager.flush(call.volume_ids)),
+            wire.RESIZE: (wire.ResizeCall, lambda call: manager.resize(call.volume_id, call.size)),
+            wire.SNAPSHOT: (wire.SnapshotCall, lambda call: manager.snapshot(call.pairs)),
             wire.RELAY: (wire.RelayCall, self._relay),
             wire.LIST: (None, self._list),
             wire.HOLD: (wire.HoldCall, self._hold),
@@ -53,18 +53,18 @@ class RpcServer:
         task.add_done_callback(self._tasks.discard)
 
     async def _dispatch(self, connection: ServerConnection, call: Frame) -> None:
-        kind, verb = self._verbs.get(call.operation, (None, None))
-        if verb is None:
+        call_type, handler = self._verbs.get(call.operation, (None, None))
+        if handler is None:
             connection.reply(call, wire.BAD)
             return
         try:
-            argument = None if kind is None else msgspec.msgpack.decode(call.head, type=kind)
+            argument = None if call_type is None else msgspec.msgpack.decode(call.head, type=call_type)
         except msgspec.MsgspecError as error:
             log.warning("rejected a malformed call: %s", error)
             connection.reply(call, wire.BAD)
             return
         try:
-            reply = await verb(argument)
+            reply = await handler(argument)
         except (RingstackError, OSError) as error:
             failure = error if isinstance(error, RingstackError) else convert_os_error(error)
             head = msgspec.msgpack.encode(failure_of(failure))

@@ -68,14 +68,14 @@ class Record(NamedTuple):
         return 0 if self.kind == SENT else RECORD.size + len(self.data)
 
 
-def encode_record(record: Record, turn: int) -> bytes:
+def encode_record(record: Record, round_number: int) -> bytes:
     """Return the header of a record for the given round of a file."""
-    checksum = _checksum(record, turn)
-    return RECORD.pack(MAGIC, record.kind, turn, record.offset, record.length, checksum)
+    checksum = _checksum(record, round_number)
+    return RECORD.pack(MAGIC, record.kind, round_number, record.offset, record.length, checksum)
 
 
-def _checksum(record: Record, turn: int) -> int:
-    digest = xxhash.xxh3_64(f"{record.kind}/{turn}/{record.offset}/{record.length}".encode())
+def _checksum(record: Record, round_number: int) -> int:
+    digest = xxhash.xxh3_64(f"{record.kind}/{round_number}/{record.offset}/{record.length}".encode())
     if len(record.data) < LONG_BYTES:
         digest.update(record.data)
     return digest.intdigest()
@@ -84,18 +84,18 @@ def _checksum(record: Record, turn: int) -> int:
 def decode_records(data: bytes) -> Iterator[Record]:
     """Yield the complete records of a file's latest round, in order."""
     view = memoryview(data)
-    at, first = 0, None
-    while len(view) - at >= RECORD.size:
-        magic, kind, turn, offset, length, checksum = RECORD.unpack_from(view, at)
-        at += RECORD.size
-        body = view[:0] if kind == ZERO else view[at : at + length]
+    position, first_round = 0, None
+    while len(view) - position >= RECORD.size:
+        magic, kind, round_number, offset, length, checksum = RECORD.unpack_from(view, position)
+        position += RECORD.size
+        body = view[:0] if kind == ZERO else view[position : position + length]
         record = Record(kind, offset, length, body)
         is_complete = kind == ZERO or len(body) == length
-        first = turn if first is None else first
-        is_current = magic in {MAGIC, PREVIOUS_MAGIC} and turn == first
-        if not is_current or not is_complete or _checksum(record, turn) != checksum:
+        first_round = round_number if first_round is None else first_round
+        is_current = magic in {MAGIC, PREVIOUS_MAGIC} and round_number == first_round
+        if not is_current or not is_complete or _checksum(record, round_number) != checksum:
             return
-        at += len(body)
+        position += len(body)
         yield record
 
 
@@ -147,14 +147,14 @@ class Spool:
 
     def _numbered(self) -> Iterator[Record]:
         for number in self._numbers():
-            at, data = 0, (self._directory / str(number)).read_bytes()
+            position, data = 0, (self._directory / str(number)).read_bytes()
             if data.startswith(MAGIC[:-1]) and data[: len(MAGIC)] > MAGIC:
                 text = f"{self._directory} contains writes from a newer release; start that release"
                 raise Corrupt("NewerRelease", text)
             for record in decode_records(data):
-                at += RECORD.size + len(record.data)
+                position += RECORD.size + len(record.data)
                 yield record
-            if at < FILE_BYTES:  # A file that is not full is the last one.
+            if position < FILE_BYTES:  # A file that is not full is the last one.
                 return
 
     def _next(self) -> None:
@@ -216,14 +216,14 @@ class Spool:
             self._next()
         head, data = encode_record(record, self._generation), record.data
         if len(data) < LONG_BYTES:
-            done = os.pwritev(self._fd, [head, data], self._at)
+            written = os.pwritev(self._fd, [head, data], self._at)
         else:
-            done = os.pwrite(self._fd, data, self._at + len(head))
-            if done == len(data):
-                done += os.pwrite(self._fd, head, self._at)
-        if done != len(head) + len(data):
+            written = os.pwrite(self._fd, data, self._at + len(head))
+            if written == len(data):
+                written += os.pwrite(self._fd, head, self._at)
+        if written != len(head) + len(data):
             raise OSError("there is no room for a whole record")
-        self._at += done
+        self._at += written
 
     def mark(self) -> Mark:
         """Return the mark at the end of the current changes."""
@@ -307,12 +307,12 @@ class Replay:
 
     def records(self) -> Iterator[Record]:
         """Yield the changes in order. The caller must apply each before it takes the next."""
-        at = 0
+        position = 0
         for record in self._spool.records():
-            if at >= self._replayed_mark:
-                self._at = at
+            if position >= self._replayed_mark:
+                self._at = position
                 yield record
-            at += record.change_bytes
+            position += record.change_bytes
 
     def change(self, offset: int, length: int, data: bytes | memoryview | None) -> Mark:
         """Return the current record's start mark (see `volume.contract.Journal`).

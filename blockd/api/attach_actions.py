@@ -143,7 +143,7 @@ class AttachActions:
             row = await self._row(db, call)
             if mode == "rw" and row["read_only"]:
                 raise bad_request(f"Volume {row['id']} is read-only.")
-            waiting = [
+            pending = [
                 candidate
                 for candidate in await volumes.get_attachments(db, row["id"])
                 if candidate["status"] in {"reserved", "attaching"}
@@ -151,7 +151,7 @@ class AttachActions:
             shared = row["multiattach"] and row["status"] == "in-use"
             if not shared:
                 volumes.check_status(row, "available", "attaching", "reserved")
-            attachment = waiting[0] if waiting else await self._create_attachment(db, row)
+            attachment = pending[0] if pending else await self._create_attachment(db, row)
             await attachments.check_no_server(db, self._service, call, attachment)
             await attachments.complete(
                 db,
@@ -213,18 +213,18 @@ class AttachActions:
             volumes.check_status(row, "available", "attaching", "reserved", "in-use", "detaching")
             attachment_rows = await volumes.get_attachments(db, row["id"])
             host = connector.get("host")
-            same = [
+            candidates = [
                 candidate
                 for candidate in attachment_rows
                 if candidate["host"] == host or candidate["connector"] is None
             ]
             attachments.check_host(row, attachment_rows, host)
             if not row["multiattach"]:
-                same = same or attachment_rows
-            if not same:
-                same = [await self._create_attachment(db, row)]
-                await attachments.expire(db, self._service, call, same[0])
-            attachment = same[0]
+                candidates = candidates or attachment_rows
+            if not candidates:
+                candidates = [await self._create_attachment(db, row)]
+                await attachments.expire(db, self._service, call, candidates[0])
+            attachment = candidates[0]
             await attachments.check_no_server(db, self._service, call, attachment)
         export = await attachments.connect(self._service, row, attachment, connector)
         async with self._database.write() as db:

@@ -96,20 +96,20 @@ class Attachments:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/attachments", "/attachments/{attachment_id}"
+        collection_path, item_path = "/attachments", "/attachments/{attachment_id}"
         rule, get_rule = "volume:attachment", "volume:get"
-        done = Action(
+        complete_action = Action(
             "os-complete", f"{rule}_complete", self.complete, 204, ignored_body, since=(3, 44)
         )
         return with_project_variants(
             [
-                Route("GET", top, get_rule, self.list, since=SINCE),
-                Route("GET", f"{top}/detail", get_rule, self.detail, since=SINCE),
-                Route("POST", top, f"{rule}_create", self.create, 200, CREATE, since=SINCE),
-                Route("GET", single, get_rule, self.show, since=SINCE),
-                Route("PUT", single, f"{rule}_update", self.update, 200, UPDATE, since=SINCE),
-                Route("DELETE", single, f"{rule}_delete", self.delete, since=SINCE),
-                Actions("POST", f"{single}/action", [done]).route,
+                Route("GET", collection_path, get_rule, self.list, since=SINCE),
+                Route("GET", f"{collection_path}/detail", get_rule, self.detail, since=SINCE),
+                Route("POST", collection_path, f"{rule}_create", self.create, 200, CREATE, since=SINCE),
+                Route("GET", item_path, get_rule, self.show, since=SINCE),
+                Route("PUT", item_path, f"{rule}_update", self.update, 200, UPDATE, since=SINCE),
+                Route("DELETE", item_path, f"{rule}_delete", self.delete, since=SINCE),
+                Actions("POST", f"{item_path}/action", [complete_action]).route,
             ]
         )
 
@@ -188,7 +188,7 @@ class Attachments:
             others = await volumes.get_attachments(db, volume["id"])
         if row["status"] == "attached":
             raise bad_request("The attachment is complete: it cannot be updated.")
-        others = [one_of for one_of in others if one_of["id"] != row["id"]]
+        others = [other for other in others if other["id"] != row["id"]]
         attachments.check_host(volume, others, connector.get("host"))
         return {"attachment": render(await self._connect(volume, row, connector, made=False))}
 
@@ -211,8 +211,8 @@ class Attachments:
         await export_placement.close_export(self._service, row)
         async with self._database.write() as db:
             await attachments.remove(db, self._service, row)
-            left = await volumes.get_attachments(db, row["volume_id"])
-        return {"attachments": [render_summary(one_of) for one_of in left]}
+            remaining = await volumes.get_attachments(db, row["volume_id"])
+        return {"attachments": [render_summary(other) for other in remaining]}
 
     async def _check_caller(self, call: ApiRequest, row: Row) -> None:
         """Reject user deletion of an attachment that an instance uses (CVE-2023-2088).

@@ -62,10 +62,10 @@ class Services:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/os-services"
+        base_path = "/os-services"
         update = f"{RULE}:update"
         changes = [
-            Route("PUT", f"{top}/{verb}", update, handler, 200, TARGET)
+            Route("PUT", f"{base_path}/{verb}", update, handler, 200, TARGET)
             for verb, handler in (
                 ("enable", self.enable),
                 ("disable", self.disable),
@@ -74,36 +74,36 @@ class Services:
         ]
         return with_project_variants(
             [
-                Route("GET", top, f"{RULE}:index", self.list),
+                Route("GET", base_path, f"{RULE}:index", self.list),
                 *changes,
-                Route("PUT", f"{top}/freeze", "volume:freeze_host", self.freeze, 200, TARGET),
-                Route("PUT", f"{top}/thaw", "volume:thaw_host", self.thaw, 200, TARGET),
+                Route("PUT", f"{base_path}/freeze", "volume:freeze_host", self.freeze, 200, TARGET),
+                Route("PUT", f"{base_path}/thaw", "volume:thaw_host", self.thaw, 200, TARGET),
                 Route(
                     "PUT",
-                    f"{top}/failover_host",
+                    f"{base_path}/failover_host",
                     "volume:failover_host",
                     self.failover,
                     202,
                     TARGET,
                 ),
-                Route("PUT", f"{top}/failover", "volume:failover_host", self.failover, 202, TARGET),
-                Route("PUT", f"{top}/get-log", update, self.log_levels, 200, ignored_body),
-                Route("PUT", f"{top}/set-log", update, self.set_log, 202, ignored_body),
+                Route("PUT", f"{base_path}/failover", "volume:failover_host", self.failover, 202, TARGET),
+                Route("PUT", f"{base_path}/get-log", update, self.log_levels, 200, ignored_body),
+                Route("PUT", f"{base_path}/set-log", update, self.set_log, 202, ignored_body),
             ]
         )
 
     async def _get_service_row(self, db: Connection, host: str, binary: str) -> Row | None:
-        same = (TABLE.c.host == host, TABLE.c.binary == binary)
-        return await rows.fetch_one(db, sa.select(TABLE).where(*same))
+        conditions = (TABLE.c.host == host, TABLE.c.binary == binary)
+        return await rows.fetch_one(db, sa.select(TABLE).where(*conditions))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the services, optionally filtered by `host` and `binary`."""
         call.allow()
-        wanted_host, binary_filter = call.query.get("host"), call.query.get("binary")
+        host_filter, binary_filter = call.query.get("host"), call.query.get("binary")
         service_bodies = []
         async with self._database.read() as db:
             for binary, host in binaries(self._service):
-                if binary_filter not in {None, binary} or wanted_host not in {
+                if binary_filter not in {None, binary} or host_filter not in {
                     None,
                     host,
                     host.partition("@")[0],
@@ -274,27 +274,27 @@ class Hosts:
             raise resource_not_found("Host", host[:80])
         totals: dict[str, list[int]] = {}
         async with self._database.read() as db:
-            for at, table in ((0, volumes.TABLE), (2, snapshots.TABLE)):
+            for index, table in ((0, volumes.TABLE), (2, snapshots.TABLE)):
                 columns = (table.c.project_id, sa.func.count(), sa.func.sum(table.c.size))
                 statement = sa.select(*columns).group_by(table.c.project_id)
                 for project_id, count, size in (await db.execute(statement)).all():
-                    figures = totals.setdefault(project_id, [0, 0, 0, 0])
-                    figures[at], figures[at + 1] = int(count), int(size or 0)
-        everything = [sum(figures) for figures in zip(*totals.values(), strict=True)] or [0] * 4
-        lines = [("(total)", everything), *sorted(totals.items())]
-        return {"host": [{"resource": resource(host, name, figures)} for name, figures in lines]}
+                    usage = totals.setdefault(project_id, [0, 0, 0, 0])
+                    usage[index], usage[index + 1] = int(count), int(size or 0)
+        total_usage = [sum(usage) for usage in zip(*totals.values(), strict=True)] or [0] * 4
+        entries = [("(total)", total_usage), *sorted(totals.items())]
+        return {"host": [{"resource": resource(host, name, usage)} for name, usage in entries]}
 
 
-def resource(host: str, project: str, figures: list[int]) -> dict[str, str]:
+def resource(host: str, project: str, usage: list[int]) -> dict[str, str]:
     """Format one entry of a host's usage report.
 
-    `figures` holds the volume count, volume GiB, snapshot count and snapshot GiB.
+    `usage` holds the volume count, volume GiB, snapshot count and snapshot GiB.
     """
     names = ("volume_count", "total_volume_gb", "snapshot_count", "total_snapshot_gb")
     return {
         "host": host,
         "project": project,
-        **{name: str(figure) for name, figure in zip(names, figures, strict=True)},
+        **{name: str(value) for name, value in zip(names, usage, strict=True)},
     }
 
 

@@ -169,7 +169,7 @@ class Backups:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/backups", "/backups/{backup_id}"
+        collection_path, item_path = "/backups", "/backups/{backup_id}"
         actions = [
             Action("os-reset_status", f"{ADMIN}:reset_status", self.reset, 202, STATUS),
             Action(
@@ -179,18 +179,18 @@ class Backups:
         update = "backup:update"
         return with_project_variants(
             [
-                Route("GET", top, "backup:get_all", self.list),
-                Route("GET", f"{top}/detail", "backup:get_all", self.detail),
-                Route("POST", top, "backup:create", self.create, 202, CREATE),
+                Route("GET", collection_path, "backup:get_all", self.list),
+                Route("GET", f"{collection_path}/detail", "backup:get_all", self.detail),
+                Route("POST", collection_path, "backup:create", self.create, 202, CREATE),
                 Route(
-                    "POST", f"{top}/import_record", "backup:backup-import", self.load, 201, RECORD
+                    "POST", f"{collection_path}/import_record", "backup:backup-import", self.load, 201, RECORD
                 ),
-                Route("GET", single, "backup:get", self.show),
-                Route("PUT", single, update, self.update, 200, UPDATE, since=(3, 9)),
-                Route("DELETE", single, "backup:delete", self.delete, 202),
-                Route("POST", f"{single}/restore", "backup:restore", self.restore, 202, RESTORE),
-                Route("GET", f"{single}/export_record", "backup:export-import", self.export),
-                Actions("POST", f"{single}/action", actions).route,
+                Route("GET", item_path, "backup:get", self.show),
+                Route("PUT", item_path, update, self.update, 200, UPDATE, since=(3, 9)),
+                Route("DELETE", item_path, "backup:delete", self.delete, 202),
+                Route("POST", f"{item_path}/restore", "backup:restore", self.restore, 202, RESTORE),
+                Route("GET", f"{item_path}/export_record", "backup:export-import", self.export),
+                Actions("POST", f"{item_path}/action", actions).route,
             ]
         )
 
@@ -238,18 +238,18 @@ class Backups:
                 raise Fault(503, "The backup service is disabled.")
             volume = await get_visible_row(db, call, volumes.TABLE, body["volume_id"], "Volume")
             call.allow(of=policy_target(volume))
-            pin = await self._snapshot(db, call, body, volume)
-            if pin is None:
+            snapshot_row = await self._snapshot(db, call, body, volume)
+            if snapshot_row is None:
                 self._check_volume(body, volume)
             parent = await self._parent(db, call, body, volume)
             quota_deltas = {"backups": 1, "backup_gigabytes": volume["size"]}
             await quotas.check(db, project_id, quota_deltas)
             row = self._new_row(call, body, volume, parent)
             await rows.insert(db, TABLE, row)
-            if pin is None:
+            if snapshot_row is None:
                 await volumes.begin(db, self._service, volume, VolumeEvent.BACK_UP)
             else:
-                await snapshots.begin(db, self._service, pin, SnapshotEvent.BACK_UP)
+                await snapshots.begin(db, self._service, snapshot_row, SnapshotEvent.BACK_UP)
             await job_queue.add(
                 db,
                 self._service,
@@ -461,16 +461,16 @@ def decode_record(url: str) -> Record:
     except (ValueError, msgspec.MsgspecError, RecursionError):
         raise bad_request("The backup record cannot be read.") from None
     texts = (record.id, record.volume_id, record.container, record.prefix)
-    sane = (
-        all(0 < len(one_of) <= 255 for one_of in texts) and 0 < record.size <= create_volume.GIB_MAX
+    is_valid = (
+        all(0 < len(value) <= 255 for value in texts) and 0 < record.size <= create_volume.GIB_MAX
     )
-    limits = (record.object_count, record.created_us, record.data_us)
+    numbers = (record.object_count, record.created_us, record.data_us)
     optional_texts = (
         *(record.display_name, record.display_description),
         *(record.manifest_digest, record.parent_id),
     )
-    everything = "".join((*texts, *(one_of or "" for one_of in optional_texts)))
-    if not sane or not all(0 <= figure < 2**62 for figure in limits) or "\0" in everything:
+    all_text = "".join((*texts, *(value or "" for value in optional_texts)))
+    if not is_valid or not all(0 <= number < 2**62 for number in numbers) or "\0" in all_text:
         raise bad_request("The backup record contains invalid values.")
     return record
 

@@ -40,16 +40,16 @@ class ExtraSpecs:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/types/{type_id}/extra_specs"
-        single = f"{top}/{{key}}"
-        single_body = ObjectSchema({}, least=1)
+        collection_path = "/types/{type_id}/extra_specs"
+        item_path = f"{collection_path}/{{key}}"
+        item_body = ObjectSchema({}, least=1)
         return with_project_variants(
             [
-                Route("GET", top, f"{RULE}:index", self.list),
-                Route("POST", top, f"{RULE}:create", self.add, 200, SPECS_BODY),
-                Route("GET", single, f"{RULE}:show", self.show),
-                Route("PUT", single, f"{RULE}:update", self.set, 200, single_body),
-                Route("DELETE", single, f"{RULE}:delete", self.remove, 202),
+                Route("GET", collection_path, f"{RULE}:index", self.list),
+                Route("POST", collection_path, f"{RULE}:create", self.add, 200, SPECS_BODY),
+                Route("GET", item_path, f"{RULE}:show", self.show),
+                Route("PUT", item_path, f"{RULE}:update", self.set, 200, item_body),
+                Route("DELETE", item_path, f"{RULE}:delete", self.remove, 202),
             ]
         )
 
@@ -109,8 +109,8 @@ class ExtraSpecs:
             row = await self._get(db, call)
             if key not in row["extra_specs"]:
                 raise Fault(404, f"Volume Type {row['id']} has no extra spec {key[:80]}.")
-            left = {name: value for name, value in row["extra_specs"].items() if name != key}
-            await self._write(db, row, left)
+            remaining = {name: value for name, value in row["extra_specs"].items() if name != key}
+            await self._write(db, row, remaining)
         return ApiResponse(None, 202)
 
 
@@ -125,15 +125,15 @@ class EncryptionTypes:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/types/{type_id}/encryption"
-        single = f"{top}/{{name}}"
+        collection_path = "/types/{type_id}/encryption"
+        item_path = f"{collection_path}/{{name}}"
         return with_project_variants(
             [
-                Route("GET", top, f"{ENCRYPTION_RULE}:get", self.show),
-                Route("POST", top, f"{ENCRYPTION_RULE}:create", self.create, 200, CREATE),
-                Route("GET", single, f"{ENCRYPTION_RULE}:get", self.item),
-                Route("PUT", single, f"{ENCRYPTION_RULE}:update", self.update, 200, UPDATE),
-                Route("DELETE", single, f"{ENCRYPTION_RULE}:delete", self.delete, 202),
+                Route("GET", collection_path, f"{ENCRYPTION_RULE}:get", self.show),
+                Route("POST", collection_path, f"{ENCRYPTION_RULE}:create", self.create, 200, CREATE),
+                Route("GET", item_path, f"{ENCRYPTION_RULE}:get", self.item),
+                Route("PUT", item_path, f"{ENCRYPTION_RULE}:update", self.update, 200, UPDATE),
+                Route("DELETE", item_path, f"{ENCRYPTION_RULE}:delete", self.delete, 202),
             ]
         )
 

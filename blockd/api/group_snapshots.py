@@ -72,7 +72,7 @@ class GroupSnapshots:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/group_snapshots", "/group_snapshots/{group_snapshot_id}"
+        collection_path, item_path = "/group_snapshots", "/group_snapshots/{group_snapshot_id}"
         get_all = "group:get_all_group_snapshots"
         create, delete = "group:create_group_snapshot", "group:delete_group_snapshot"
         update = "group:update_group_snapshot"
@@ -81,13 +81,13 @@ class GroupSnapshots:
         )
         return with_project_variants(
             [
-                Route("GET", top, get_all, self.list, since=SINCE),
-                Route("GET", f"{top}/detail", get_all, self.detail, since=SINCE),
-                Route("POST", top, create, self.create, 202, CREATE, since=SINCE),
-                Route("GET", single, "group:get_group_snapshot", self.show, since=SINCE),
-                Route("PUT", single, update, self.update, 200, UPDATE, since=SINCE),
-                Route("DELETE", single, delete, self.delete, 202, since=SINCE),
-                Actions("POST", f"{single}/action", [reset]).route,
+                Route("GET", collection_path, get_all, self.list, since=SINCE),
+                Route("GET", f"{collection_path}/detail", get_all, self.detail, since=SINCE),
+                Route("POST", collection_path, create, self.create, 202, CREATE, since=SINCE),
+                Route("GET", item_path, "group:get_group_snapshot", self.show, since=SINCE),
+                Route("PUT", item_path, update, self.update, 200, UPDATE, since=SINCE),
+                Route("DELETE", item_path, delete, self.delete, 202, since=SINCE),
+                Actions("POST", f"{item_path}/action", [reset]).route,
             ]
         )
 
@@ -151,9 +151,9 @@ class GroupSnapshots:
             await rows.insert(db, TABLE, row)
             for volume in members:
                 volumes.check_status(volume, "available", "in-use")
-                given_for = {"name": row["name"], "description": row["description"]}
+                snapshot_body = {"name": row["name"], "description": row["description"]}
                 await snapshots.add(
-                    db, self._service, call, volume, given_for, group_snapshot_id=row["id"]
+                    db, self._service, call, volume, snapshot_body, group_snapshot_id=row["id"]
                 )
             await job_queue.add(db, self._service, call, "group_snapshot.create", row["id"])
         return {"group_snapshot": {**format_summary(row), "group_type_id": row["group_type_id"]}}
@@ -174,8 +174,8 @@ class GroupSnapshots:
             row = await self._row(db, call)
             if row["status"] not in {"available", "error", "error_deleting"}:
                 raise bad_request(f"Invalid group snapshot: {row['id']} is {row['status']}.")
-            for pin in await groups.get_snapshots(db, row["id"]):
-                await snapshots.move(db, self._service, pin["id"], SnapshotEvent.FORCE_DELETE)
+            for snapshot_row in await groups.get_snapshots(db, row["id"]):
+                await snapshots.move(db, self._service, snapshot_row["id"], SnapshotEvent.FORCE_DELETE)
             await rows.update(db, TABLE, row["id"], {"status": "deleting"})
             await job_queue.add(
                 db,

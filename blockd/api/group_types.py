@@ -65,23 +65,23 @@ class GroupTypes:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/group_types", "/group_types/{group_type_id}"
-        inner = f"{single}/group_specs"
-        item = f"{inner}/{{key}}"
+        collection_path, item_path = "/group_types", "/group_types/{group_type_id}"
+        specs_path = f"{item_path}/group_specs"
+        spec_path = f"{specs_path}/{{key}}"
         item_body = ObjectSchema({}, least=1)
         return with_project_variants(
             [
-                Route("GET", top, READ, self.list, since=SINCE),
-                Route("POST", top, f"{RULE}:create", self.create, 202, CREATE, since=SINCE),
-                Route("GET", f"{top}/default", READ, self.default, since=SINCE),
-                Route("GET", single, READ, self.show, since=SINCE),
-                Route("PUT", single, f"{RULE}:update", self.update, 200, UPDATE, since=SINCE),
-                Route("DELETE", single, f"{RULE}:delete", self.delete, 202, since=SINCE),
-                Route("GET", inner, f"{SPEC_RULE}:get_all", self.specs, since=SINCE),
-                Route("POST", inner, f"{SPEC_RULE}:create", self.add, 202, SPECS, since=SINCE),
-                Route("GET", item, f"{SPEC_RULE}:get", self.item, since=SINCE),
-                Route("PUT", item, f"{SPEC_RULE}:update", self.set, 200, item_body, since=SINCE),
-                Route("DELETE", item, f"{SPEC_RULE}:delete", self.unset, 202, since=SINCE),
+                Route("GET", collection_path, READ, self.list, since=SINCE),
+                Route("POST", collection_path, f"{RULE}:create", self.create, 202, CREATE, since=SINCE),
+                Route("GET", f"{collection_path}/default", READ, self.default, since=SINCE),
+                Route("GET", item_path, READ, self.show, since=SINCE),
+                Route("PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE, since=SINCE),
+                Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202, since=SINCE),
+                Route("GET", specs_path, f"{SPEC_RULE}:get_all", self.specs, since=SINCE),
+                Route("POST", specs_path, f"{SPEC_RULE}:create", self.add, 202, SPECS, since=SINCE),
+                Route("GET", spec_path, f"{SPEC_RULE}:get", self.item, since=SINCE),
+                Route("PUT", spec_path, f"{SPEC_RULE}:update", self.set, 200, item_body, since=SINCE),
+                Route("DELETE", spec_path, f"{SPEC_RULE}:delete", self.unset, 202, since=SINCE),
             ]
         )
 
@@ -219,6 +219,6 @@ class GroupTypes:
             row = await self._get(db, call)
             if key not in row["group_specs"]:
                 raise Fault(404, f"Group Type {row['id']} has no spec {key[:80]}.")
-            left = {name: value for name, value in row["group_specs"].items() if name != key}
-            await self._write(db, row, {"group_specs": left})
+            remaining = {name: value for name, value in row["group_specs"].items() if name != key}
+            await self._write(db, row, {"group_specs": remaining})
         return ApiResponse(None, 202)

@@ -103,7 +103,7 @@ def format_group(call: ApiRequest, row: Row, members: list[Row] | None) -> dict[
         body["group_snapshot_id"] = row["group_snapshot_id"]
         body["source_group_id"] = row["source_group_id"]
     if call.microversion >= (3, 25) and members is not None:
-        body["volumes"] = [one_of["id"] for one_of in members]
+        body["volumes"] = [member["id"] for member in members]
     if call.microversion >= (3, 38):
         body["replication_status"] = "disabled"
     if call.microversion >= (3, 58) and call.is_allowed("group:group_project_attribute"):
@@ -119,7 +119,7 @@ class Groups:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/groups", "/groups/{group_id}"
+        collection_path, item_path = "/groups", "/groups/{group_id}"
         replicate = [
             Action(name, f"group:{name}", self.replicate, 202, any_value, since=(3, 38))
             for name in (
@@ -132,19 +132,19 @@ class Groups:
         status = "group:reset_status"
         return with_project_variants(
             [
-                Route("GET", top, "group:get_all", self.list, since=SINCE),
-                Route("GET", f"{top}/detail", "group:get_all", self.detail, since=SINCE),
-                Route("POST", top, "group:create", self.create, 202, CREATE, since=SINCE),
+                Route("GET", collection_path, "group:get_all", self.list, since=SINCE),
+                Route("GET", f"{collection_path}/detail", "group:get_all", self.detail, since=SINCE),
+                Route("POST", collection_path, "group:create", self.create, 202, CREATE, since=SINCE),
                 Actions(
                     "POST",
-                    f"{top}/action",
+                    f"{collection_path}/action",
                     [Action("create-from-src", "group:create", self.copy, 202, FROM, (3, 14))],
                 ).route,
-                Route("GET", single, "group:get", self.show, since=SINCE),
-                Route("PUT", single, "group:update", self.update, 202, UPDATE, since=SINCE),
+                Route("GET", item_path, "group:get", self.show, since=SINCE),
+                Route("PUT", item_path, "group:update", self.update, 202, UPDATE, since=SINCE),
                 Actions(
                     "POST",
-                    f"{single}/action",
+                    f"{item_path}/action",
                     [
                         Action("delete", "group:delete", self.delete, 202, DELETE, SINCE),
                         Action("reset_status", status, self.reset, 202, STATUS, (3, 20)),
@@ -213,7 +213,7 @@ class Groups:
         if zone != ZONE:
             raise bad_request(f"Availability zone '{zone[:80]}' is invalid.")
         async with self._database.write() as db:
-            kind = await groups.get_type(db, call, body["group_type"])
+            group_type = await groups.get_type(db, call, body["group_type"])
             type_ids = []
             for reference in body["volume_types"]:
                 volume_type = await create_volume.resolve_type(
@@ -225,7 +225,7 @@ class Groups:
                 call,
                 body,
                 status="available",
-                group_type_id=kind["id"],
+                group_type_id=group_type["id"],
                 volume_types=type_ids,
             )
             await rows.insert(db, TABLE, row)
@@ -234,25 +234,25 @@ class Groups:
     async def copy(self, call: ApiRequest) -> dict[str, Any]:
         """Create a group from a group snapshot or from another group."""
         body = call.body["create-from-src"]
-        pin_id, source_id = body.get("group_snapshot_id"), body.get("source_group_id")
+        group_snapshot_id, source_id = body.get("group_snapshot_id"), body.get("source_group_id")
         call.allow(of={"project_id": caller_project_id(call)})
-        if bool(pin_id) == bool(source_id):
+        if bool(group_snapshot_id) == bool(source_id):
             raise bad_request("Exactly one of group_snapshot_id and source_group_id must be given.")
         async with self._database.write() as db:
-            if pin_id:
-                pin = await get_visible_row(db, call, groups.SNAPSHOTS, pin_id, "Group snapshot")
-                source = await get_group(db, pin["group_id"])
-                parts = [
-                    {"snapshot_id": one_of["id"], "volume_type": one_of["volume_type_id"]}
-                    for one_of in await groups.get_snapshots(db, pin_id)
+            if group_snapshot_id:
+                group_snapshot = await get_visible_row(db, call, groups.SNAPSHOTS, group_snapshot_id, "Group snapshot")
+                source = await get_group(db, group_snapshot["group_id"])
+                volume_bodies = [
+                    {"snapshot_id": member["id"], "volume_type": member["volume_type_id"]}
+                    for member in await groups.get_snapshots(db, group_snapshot_id)
                 ]
             else:
                 source = await get_visible_row(db, call, TABLE, source_id, "Group")
-                parts = [
-                    {"source_volid": one_of["id"], "volume_type": one_of["volume_type_id"]}
-                    for one_of in await groups.get_volumes(db, source["id"])
+                volume_bodies = [
+                    {"source_volid": member["id"], "volume_type": member["volume_type_id"]}
+                    for member in await groups.get_volumes(db, source["id"])
                 ]
-            if not parts:
+            if not volume_bodies:
                 raise bad_request("The source has no volumes.")
             await quotas.check(db, caller_project_id(call), {"groups": 1})
             row = self._new_row(
@@ -261,12 +261,12 @@ class Groups:
                 status="creating",
                 group_type_id=source["group_type_id"],
                 volume_types=source["volume_types"],
-                group_snapshot_id=pin_id,
+                group_snapshot_id=group_snapshot_id,
                 source_group_id=source_id,
             )
             await rows.insert(db, TABLE, row)
-            for part in parts:
-                await create_volume.begin(db, self._service, call, part, group_id=row["id"])
+            for volume_body in volume_bodies:
+                await create_volume.begin(db, self._service, call, volume_body, group_id=row["id"])
             await job_queue.add(
                 db, self._service, call, "group.await", row["id"], deadline_s=create_volume.COPY_S
             )
@@ -278,16 +278,16 @@ class Groups:
         changes: Row = {
             name: stripped(body[name]) for name in ("name", "description") if name in body
         }
-        joining, leaving = split_ids(body.get("add_volumes")), split_ids(body.get("remove_volumes"))
-        if set(joining) & set(leaving):
+        added_ids, removed_ids = split_ids(body.get("add_volumes")), split_ids(body.get("remove_volumes"))
+        if set(added_ids) & set(removed_ids):
             raise bad_request("A volume cannot be both added and removed.")
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] != "available":
                 raise bad_request(f"Invalid group: {row['id']} is {row['status']}.")
-            for name in joining:
+            for name in added_ids:
                 await self._join(db, call, row, name)
-            for name in leaving:
+            for name in removed_ids:
                 volume = await get_visible_row(db, call, volumes.TABLE, name, "Volume")
                 if volume["group_id"] != row["id"]:
                     raise bad_request(f"Volume {name} is not in group {row['id']}.")
@@ -320,10 +320,10 @@ class Groups:
                 raise bad_request(f"Invalid group: {row['id']} is {row['status']}.")
             if await groups.has_snapshots(db, row["id"]):
                 raise bad_request("Cannot delete a group that has group snapshots.")
-            for one_of in members:
-                alone = {**one_of, "group_id": None}
-                await delete_volume.check(db, self._service, call, alone)
-                await volumes.begin(db, self._service, one_of, VolumeEvent.DELETE)
+            for member in members:
+                ungrouped = {**member, "group_id": None}
+                await delete_volume.check(db, self._service, call, ungrouped)
+                await volumes.begin(db, self._service, member, VolumeEvent.DELETE)
             await groups.change(db, self._service, row["id"], status="deleting")
             await job_queue.add(
                 db, self._service, call, "group.delete", row["id"], deadline_s=job_queue.REMOVE_S

@@ -65,8 +65,8 @@ class ImageMetadata:
             old = row["image_metadata"] or {}
             if key not in old:
                 raise Fault(404, f"Metadata item {key[:80]} was not found.")
-            left = {name: value for name, value in old.items() if name != key}
-            await volumes.change(db, self._service, row["id"], image_metadata=left)
+            remaining = {name: value for name, value in old.items() if name != key}
+            await volumes.change(db, self._service, row["id"], image_metadata=remaining)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show all image metadata of the volume."""

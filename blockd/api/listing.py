@@ -60,7 +60,7 @@ def parse_boolean(text: str, parameter: str) -> bool:
     raise bad_request(f"Invalid value '{text[:80]}' for {parameter}: it is not a boolean.")
 
 
-def parse_query_integer(call: ApiRequest, name: str, most: int) -> int | None:
+def parse_query_integer(call: ApiRequest, name: str, maximum: int) -> int | None:
     """Return a non-negative integer query parameter, or None if it is absent.
 
     Raises:
@@ -69,8 +69,8 @@ def parse_query_integer(call: ApiRequest, name: str, most: int) -> int | None:
     raw = call.query.get(name)
     if raw is None:
         return None
-    if not raw.isascii() or not raw.isdigit() or len(raw) > 12 or int(raw) > most:
-        raise bad_request(f"{name} param must be an integer between 0 and {most}: '{raw[:80]}'")
+    if not raw.isascii() or not raw.isdigit() or len(raw) > 12 or int(raw) > maximum:
+        raise bad_request(f"{name} param must be an integer between 0 and {maximum}: '{raw[:80]}'")
     return int(raw)
 
 
@@ -100,8 +100,8 @@ def sort_order(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[Any]
     else:
         keys, directions = keys or ["created_at"], directions or ["desc"]
         pairs = [
-            (key.strip(), directions[min(at, len(directions) - 1)].strip())
-            for at, key in enumerate(keys)
+            (key.strip(), directions[min(index, len(directions) - 1)].strip())
+            for index, key in enumerate(keys)
         ]
     order: list[sa.ColumnElement[Any]] = []
     sorted_columns: set[str] = set()
@@ -121,12 +121,12 @@ def conditions(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[bool
     """Return SQL conditions for the query filters that the listing supports."""
     clauses: list[sa.ColumnElement[bool]] = []
     for field, value in call.query.fields:
-        loose = field.endswith("~")
+        inexact = field.endswith("~")
         name = listing.filters.get(field.removesuffix("~"))
         if name is None:
             continue
         column = listing.table.c[name]
-        if loose:
+        if inexact:
             if call.microversion < LIKE_SINCE:
                 raise bad_request("Inexact filters require microversion 3.34 or later.")
             clauses.append(sa.cast(column, sa.Text).contains(value, autoescape=True))
@@ -155,9 +155,9 @@ async def page(
     limit = parse_query_integer(call, "limit", OFFSET_MAX)
     limit = LIMIT_MAX if limit is None else min(limit, LIMIT_MAX)
     start = parse_query_integer(call, "offset", OFFSET_MAX) or 0
-    inside = parse_metadata_filters(call, listing)
+    metadata_filters = parse_metadata_filters(call, listing)
     statement = (
-        sa.select(listing.table.c.id, *(listing.table.c[name] for name in inside))
+        sa.select(listing.table.c.id, *(listing.table.c[name] for name in metadata_filters))
         .where(*where, *conditions(call, listing))
         .order_by(*sort_order(call, listing))
     )
@@ -166,7 +166,7 @@ async def page(
         for id_row in (await db.execute(statement)).all()
         if all(
             _contains_items(stored, required)
-            for stored, required in zip(id_row[1:], inside.values(), strict=True)
+            for stored, required in zip(id_row[1:], metadata_filters.values(), strict=True)
         )
     ]
     marker = call.query.get("marker")
@@ -174,16 +174,16 @@ async def page(
         if marker not in ids:
             raise await _marker_error(db, listing, marker)
         start += ids.index(marker) + 1
-    chosen = ids[start : start + limit]
+    page_ids = ids[start : start + limit]
     by_id = {
         row["id"]: row
         for row in await rows.fetch_all(
-            db, sa.select(listing.table).where(listing.table.c.id.in_(chosen))
+            db, sa.select(listing.table).where(listing.table.c.id.in_(page_ids))
         )
     }
     # As in Cinder, a full page indicates that another page may follow.
-    more = 0 < limit == len(chosen)
-    return Page([by_id[name] for name in chosen], len(ids), more)
+    more = 0 < limit == len(page_ids)
+    return Page([by_id[name] for name in page_ids], len(ids), more)
 
 
 def parse_metadata_filters(call: ApiRequest, listing: Listing) -> dict[str, dict[str, str]]:
@@ -252,7 +252,7 @@ def prefix_of(call: ApiRequest) -> str:
 
 
 def ownership_conditions(
-    call: ApiRequest, table: sa.Table, *more: sa.ColumnElement[bool]
+    call: ApiRequest, table: sa.Table, *extra: sa.ColumnElement[bool]
 ) -> Sequence[sa.ColumnElement[bool]]:
     """Return conditions that restrict a list to the rows the caller may see.
 
@@ -260,5 +260,5 @@ def ownership_conditions(
     """
     if all_projects(call):
         project_filter = call.query.get("project_id")
-        return (*more, table.c.project_id == project_filter) if project_filter else more
-    return (*more, table.c.project_id == call.identity.project_id)
+        return (*extra, table.c.project_id == project_filter) if project_filter else extra
+    return (*extra, table.c.project_id == call.identity.project_id)

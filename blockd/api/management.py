@@ -69,21 +69,21 @@ class Management:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        manage, list_rule = "volume_extension:volume_manage", "volume_extension:list_manageable"
-        pin = "snapshot_extension:snapshot_manage"
-        look_pins = "snapshot_extension:list_manageable"
+        manage_rule, list_rule = "volume_extension:volume_manage", "volume_extension:list_manageable"
+        snapshot_rule = "snapshot_extension:snapshot_manage"
+        list_snapshots_rule = "snapshot_extension:list_manageable"
         route_list = []
         for path, since in (("/os-volume-manage", (3, 0)), ("/manageable_volumes", (3, 8))):
             route_list += [
-                Route("POST", path, manage, self.manage_volume, 202, VOLUME, since=since),
+                Route("POST", path, manage_rule, self.manage_volume, 202, VOLUME, since=since),
                 Route("GET", path, list_rule, self.volumes, since=since),
                 Route("GET", f"{path}/detail", list_rule, self.volumes_detail, since=since),
             ]
         for path, since in (("/os-snapshot-manage", (3, 0)), ("/manageable_snapshots", (3, 8))):
             route_list += [
-                Route("POST", path, pin, self.manage_snapshot, 202, SNAPSHOT, since=since),
-                Route("GET", path, look_pins, self.snapshots, since=since),
-                Route("GET", f"{path}/detail", look_pins, self.snapshots_detail, since=since),
+                Route("POST", path, snapshot_rule, self.manage_snapshot, 202, SNAPSHOT, since=since),
+                Route("GET", path, list_snapshots_rule, self.snapshots, since=since),
+                Route("GET", f"{path}/detail", list_snapshots_rule, self.snapshots_detail, since=since),
             ]
         return with_project_variants(route_list)
 
@@ -121,7 +121,7 @@ class Management:
         marker = call.query.get("marker")
         # The marker is the displayed reference of the previous page's last entry.
         if marker is not None:
-            names = [one_of["reference"]["source-name"] for one_of in entries]
+            names = [entry["reference"]["source-name"] for entry in entries]
             last = next((name for name in names if name in marker), None)
             if last is None:
                 raise bad_request(f"marker [{marker[:80]}] not found")
@@ -132,7 +132,7 @@ class Management:
         """List summaries of the manageable volumes."""
         body = await self.volumes_detail(call)
         return {
-            "manageable-volumes": [format_summary(one_of) for one_of in body["manageable-volumes"]]
+            "manageable-volumes": [format_summary(entry) for entry in body["manageable-volumes"]]
         }
 
     async def volumes_detail(self, call: ApiRequest) -> dict[str, Any]:
@@ -146,7 +146,7 @@ class Management:
         body = await self.snapshots_detail(call)
         return {
             "manageable-snapshots": [
-                format_summary(one_of) for one_of in body["manageable-snapshots"]
+                format_summary(entry) for entry in body["manageable-snapshots"]
             ]
         }
 

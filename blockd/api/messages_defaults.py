@@ -62,12 +62,12 @@ class Messages:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/messages", "/messages/{message_id}"
+        collection_path, item_path = "/messages", "/messages/{message_id}"
         return with_project_variants(
             [
-                Route("GET", top, "message:get_all", self.list, since=(3, 3)),
-                Route("GET", single, "message:get", self.show, since=(3, 3)),
-                Route("DELETE", single, "message:delete", self.delete, 204, since=(3, 3)),
+                Route("GET", collection_path, "message:get_all", self.list, since=(3, 3)),
+                Route("GET", item_path, "message:get", self.show, since=(3, 3)),
+                Route("DELETE", item_path, "message:delete", self.delete, 204, since=(3, 3)),
             ]
         )
 
@@ -151,14 +151,14 @@ class DefaultTypes:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        single = "/default-types/{target_id}"
+        item_path = "/default-types/{target_id}"
         since = (3, 62)
         return with_project_variants(
             [
                 Route("GET", "/default-types", f"{RULE}_get_all", self.list, since=since),
-                Route("GET", single, f"{RULE}_get", self.show, since=since),
-                Route("PUT", single, f"{RULE}_set_or_update", self.set, 200, DEFAULT, since=since),
-                Route("DELETE", single, f"{RULE}_unset", self.unset, 204, since=since),
+                Route("GET", item_path, f"{RULE}_get", self.show, since=since),
+                Route("PUT", item_path, f"{RULE}_set_or_update", self.set, 200, DEFAULT, since=since),
+                Route("DELETE", item_path, f"{RULE}_unset", self.unset, 204, since=since),
             ]
         )
 
@@ -190,10 +190,10 @@ class DefaultTypes:
         call.allow()
         target_id, table = target_project_id(call), volume_types.DEFAULT
         async with self._database.write() as db:
-            kind = await volume_types.get_usable(db, call, call.part("default_type")["volume_type"])
+            type_row = await volume_types.get_usable(db, call, call.part("default_type")["volume_type"])
             await rows.delete(db, table, table.c.project_id == target_id)
-            await rows.insert(db, table, {"project_id": target_id, "type_id": kind["id"]})
-        return {"default_type": {"project_id": target_id, "volume_type_id": kind["id"]}}
+            await rows.insert(db, table, {"project_id": target_id, "type_id": type_row["id"]})
+        return {"default_type": {"project_id": target_id, "volume_type_id": type_row["id"]}}
 
     async def unset(self, call: ApiRequest) -> None:
         """Unset a project's default volume type, so that the global default applies."""
@@ -210,11 +210,11 @@ class VolumeEncryption:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, rule = "/volumes/{volume_id}/encryption", "volume_extension:volume_encryption_metadata"
+        collection_path, rule = "/volumes/{volume_id}/encryption", "volume_extension:volume_encryption_metadata"
         return with_project_variants(
             [
-                Route("GET", top, rule, self.show),
-                Route("GET", f"{top}/{{name}}", rule, self.item),
+                Route("GET", collection_path, rule, self.show),
+                Route("GET", f"{collection_path}/{{name}}", rule, self.item),
             ]
         )
 
@@ -226,10 +226,10 @@ class VolumeEncryption:
         async with self._database.read() as db:
             name = call.variables["volume_id"]
             row = await get_authorized_row(db, call, volumes.TABLE, name, "Volume")
-            kind = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
+            type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
         if not row["encrypted"]:
             return {"encryption_key_id": None}
-        specs = (kind or {}).get("encryption") or {}
+        specs = (type_row or {}).get("encryption") or {}
         return {
             "encryption_key_id": row["encryption_key_id"],
             "provider": specs.get("provider"),

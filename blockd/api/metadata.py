@@ -60,23 +60,23 @@ SNAPSHOTS = Kind(
 class Metadata:
     """Handlers for the metadata of one resource type."""
 
-    def __init__(self, service: Service, kind: Kind) -> None:
+    def __init__(self, service: Service, resource: Kind) -> None:
         self._service = service
         self._database = service.database
-        self._kind = kind
+        self._kind = resource
 
     def routes(self) -> list[Route]:
-        kind = self._kind
-        top = f"/{kind.plural}/{{owner_id}}/metadata"
-        single = f"{top}/{{key}}"
+        resource = self._kind
+        collection_path = f"/{resource.plural}/{{owner_id}}/metadata"
+        item_path = f"{collection_path}/{{key}}"
         return with_project_variants(
             [
-                Route("GET", top, kind.get, self.list),
-                Route("POST", top, kind.create, self.add, 200, METADATA_BODY),
-                Route("PUT", top, kind.update, self.replace, 200, METADATA_BODY),
-                Route("GET", single, kind.get, self.show),
-                Route("PUT", single, kind.update, self.set, 200, SINGLE),
-                Route("DELETE", single, kind.delete, self.remove, 200),
+                Route("GET", collection_path, resource.get, self.list),
+                Route("POST", collection_path, resource.create, self.add, 200, METADATA_BODY),
+                Route("PUT", collection_path, resource.update, self.replace, 200, METADATA_BODY),
+                Route("GET", item_path, resource.get, self.show),
+                Route("PUT", item_path, resource.update, self.set, 200, SINGLE),
+                Route("DELETE", item_path, resource.delete, self.remove, 200),
             ]
         )
 
@@ -137,8 +137,8 @@ class Metadata:
             row = await self._row(db, call)
             if key not in row["metadata"]:
                 raise Fault(404, f"Metadata item {key[:80]} was not found.")
-            left = {name: value for name, value in row["metadata"].items() if name != key}
-            await self._write(db, row, left)
+            remaining = {name: value for name, value in row["metadata"].items() if name != key}
+            await self._write(db, row, remaining)
 
 
 def volume_metadata(service: Service) -> Metadata:

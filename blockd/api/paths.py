@@ -45,8 +45,8 @@ def with_project_check(handler: Handler) -> Handler:
 def links(call: ApiRequest, *segments: str) -> list[dict[str, str]]:
     """Return a resource's versioned `self` link and unversioned `bookmark` link."""
     project_id = call.identity.project_id
-    inner = (project_id, *segments) if project_id else segments
+    path_segments = (project_id, *segments) if project_id else segments
     return [
-        {"rel": "self", "href": call.url("v3", *inner)},
-        {"rel": "bookmark", "href": call.url(*inner)},
+        {"rel": "self", "href": call.url("v3", *path_segments)},
+        {"rel": "bookmark", "href": call.url(*path_segments)},
     ]

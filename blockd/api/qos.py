@@ -47,12 +47,12 @@ def split(body: Row) -> tuple[str | None, dict[str, str]]:
     Raises:
         Fault: 400 if the consumer or a spec is invalid.
     """
-    left = {name: value for name, value in body.items() if name not in {"name", "consumer"}}
-    specs(left, "qos_specs")
+    spec_values = {name: value for name, value in body.items() if name not in {"name", "consumer"}}
+    specs(spec_values, "qos_specs")
     consumer = body.get("consumer")
     if consumer is not None and consumer not in CONSUMERS:
         raise bad_request("Valid consumer of QoS specs are: front-end, back-end, both")
-    return consumer, left
+    return consumer, spec_values
 
 
 class QosSpecs:
@@ -63,23 +63,23 @@ class QosSpecs:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/qos-specs", "/qos-specs/{qos_id}"
+        collection_path, item_path = "/qos-specs", "/qos-specs/{qos_id}"
         return with_project_variants(
             [
-                Route("GET", top, f"{RULE}:get_all", self.list),
-                Route("POST", top, f"{RULE}:create", self.create, 200, CREATE),
-                Route("GET", single, f"{RULE}:get", self.show),
-                Route("PUT", single, f"{RULE}:update", self.update, 200, UPDATE),
-                Route("DELETE", single, f"{RULE}:delete", self.delete, 202),
+                Route("GET", collection_path, f"{RULE}:get_all", self.list),
+                Route("POST", collection_path, f"{RULE}:create", self.create, 200, CREATE),
+                Route("GET", item_path, f"{RULE}:get", self.show),
+                Route("PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE),
+                Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202),
                 Route(
-                    "PUT", f"{single}/delete_keys", f"{RULE}:update", self.unset, 202, DELETE_KEYS
+                    "PUT", f"{item_path}/delete_keys", f"{RULE}:update", self.unset, 202, DELETE_KEYS
                 ),
-                Route("GET", f"{single}/associations", f"{RULE}:get_all", self.associations),
-                Route("GET", f"{single}/associate", f"{RULE}:update", self.associate, 202),
-                Route("GET", f"{single}/disassociate", f"{RULE}:update", self.disassociate, 202),
+                Route("GET", f"{item_path}/associations", f"{RULE}:get_all", self.associations),
+                Route("GET", f"{item_path}/associate", f"{RULE}:update", self.associate, 202),
+                Route("GET", f"{item_path}/disassociate", f"{RULE}:update", self.disassociate, 202),
                 Route(
                     "GET",
-                    f"{single}/disassociate_all",
+                    f"{item_path}/disassociate_all",
                     f"{RULE}:update",
                     self.disassociate_all,
                     202,
@@ -148,10 +148,10 @@ class QosSpecs:
             for key in call.body["keys"]:
                 if key not in row["specs"]:
                     raise bad_request(f"QoS spec {row['id']} has no spec with key {key[:80]}.")
-            left = {
+            remaining = {
                 key: value for key, value in row["specs"].items() if key not in call.body["keys"]
             }
-            await rows.update(db, TABLE, row["id"], {"specs": left})
+            await rows.update(db, TABLE, row["id"], {"specs": remaining})
         return ApiResponse(None, 202)
 
     async def _types(self, db: Connection, qos_id: str) -> Sequence[Row]:
@@ -198,20 +198,20 @@ class QosSpecs:
         """Associate the QoS specs with a volume type."""
         async with self._database.write() as db:
             row = await self._get(db, call)
-            kind = await self._type(db, call)
-            if kind["qos_id"] not in {None, row["id"]}:
-                raise bad_request(f"Type {kind['id']} is already associated with other QoS specs.")
-            await rows.update(db, TYPES, kind["id"], {"qos_id": row["id"]})
+            type_row = await self._type(db, call)
+            if type_row["qos_id"] not in {None, row["id"]}:
+                raise bad_request(f"Type {type_row['id']} is already associated with other QoS specs.")
+            await rows.update(db, TYPES, type_row["id"], {"qos_id": row["id"]})
         return ApiResponse(None, 202)
 
     async def disassociate(self, call: ApiRequest) -> ApiResponse:
         """Disassociate the QoS specs from a volume type."""
         async with self._database.write() as db:
             row = await self._get(db, call)
-            kind = await self._type(db, call)
-            if kind["qos_id"] != row["id"]:
-                raise Fault(400, f"Type {kind['id']} is not associated with QoS specs {row['id']}.")
-            await rows.update(db, TYPES, kind["id"], {"qos_id": None})
+            type_row = await self._type(db, call)
+            if type_row["qos_id"] != row["id"]:
+                raise Fault(400, f"Type {type_row['id']} is not associated with QoS specs {row['id']}.")
+            await rows.update(db, TYPES, type_row["id"], {"qos_id": None})
         return ApiResponse(None, 202)
 
     async def disassociate_all(self, call: ApiRequest) -> ApiResponse:

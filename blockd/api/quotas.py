@@ -58,13 +58,13 @@ class QuotaSets:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        single, rule = "/os-quota-sets/{target_id}", "volume_extension:quotas"
+        item_path, rule = "/os-quota-sets/{target_id}", "volume_extension:quotas"
         return with_project_variants(
             [
-                Route("GET", single, f"{rule}:show", self.show),
-                Route("GET", f"{single}/defaults", f"{rule}:show", self.defaults),
-                Route("PUT", single, f"{rule}:update", self.update, 200, QUOTA_SET),
-                Route("DELETE", single, f"{rule}:delete", self.delete),
+                Route("GET", item_path, f"{rule}:show", self.show),
+                Route("GET", f"{item_path}/defaults", f"{rule}:show", self.defaults),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, QUOTA_SET),
+                Route("DELETE", item_path, f"{rule}:delete", self.delete),
             ]
         )
 
@@ -101,8 +101,8 @@ class QuotaSets:
         async with self._database.write() as db:
             current_limits = await quotas.get_limits(db, target_id)
             for name, limit in parse_limits(call.part("quota_set"), current_limits).items():
-                same = (table.c.project_id == target_id, table.c.resource == name)
-                await rows.delete(db, table, *same)
+                conditions = (table.c.project_id == target_id, table.c.resource == name)
+                await rows.delete(db, table, *conditions)
                 row = {"project_id": target_id, "resource": name, "hard_limit": limit}
                 await rows.insert(db, table, row)
             limits = await quotas.get_limits(db, target_id)
@@ -122,11 +122,11 @@ class QuotaClasses:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        single, rule = "/os-quota-class-sets/{class_name}", "volume_extension:quota_classes"
+        item_path, rule = "/os-quota-class-sets/{class_name}", "volume_extension:quota_classes"
         return with_project_variants(
             [
-                Route("GET", single, f"{rule}:get", self.show),
-                Route("PUT", single, f"{rule}:update", self.update, 200, CLASS_SET),
+                Route("GET", item_path, f"{rule}:get", self.show),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, CLASS_SET),
             ]
         )
 
@@ -150,8 +150,8 @@ class QuotaClasses:
             for resource, limit in parse_limits(
                 call.part("quota_class_set"), current_limits
             ).items():
-                same = (table.c.class_name == name, table.c.resource == resource)
-                await rows.delete(db, table, *same)
+                conditions = (table.c.class_name == name, table.c.resource == resource)
+                await rows.delete(db, table, *conditions)
                 row = {"class_name": name, "resource": resource, "hard_limit": limit}
                 await rows.insert(db, table, row)
             limits = await quotas.defaults(db, name)
@@ -184,8 +184,8 @@ class Limits:
         return {"limits": {"rate": [], "absolute": absolute}}
 
     async def _absolute(self, db: Connection, project_id: str) -> dict[str, int]:
-        figures = {
+        values = {
             "limit": await quotas.get_limits(db, project_id),
             "used": await quotas.get_usage(db, project_id),
         }
-        return {name: figures[kind][resource] for name, (kind, resource) in ABSOLUTE.items()}
+        return {name: values[kind][resource] for name, (kind, resource) in ABSOLUTE.items()}

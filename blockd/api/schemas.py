@@ -48,16 +48,16 @@ def as_bool(value: Any) -> bool:
     return value in TRUE
 
 
-def integer(least: int, most: int) -> Check:
+def integer(minimum: int, maximum: int) -> Check:
     """Return a validator for an integer in a range, also accepted as a string."""
 
     def check(value: Any, where: str) -> None:
-        number(value, where, least, most)
+        number(value, where, minimum, maximum)
 
     return check
 
 
-def number(value: Any, where: str, least: int, most: int) -> int:
+def number(value: Any, where: str, minimum: int, maximum: int) -> int:
     """Parse an integer or numeric string and check that it is within the range.
 
     Raises:
@@ -67,8 +67,8 @@ def number(value: Any, where: str, least: int, most: int) -> int:
         value = int(value)
     if isinstance(value, bool) or not isinstance(value, int):
         raise invalid_field(where, value, "is not an integer")
-    if not least <= value <= most:
-        raise invalid_field(where, value, f"is not between {least} and {most}")
+    if not minimum <= value <= maximum:
+        raise invalid_field(where, value, f"is not between {minimum} and {maximum}")
     return value
 
 

@@ -115,7 +115,7 @@ class Snapshots:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/snapshots", "/snapshots/{snapshot_id}"
+        collection_path, item_path = "/snapshots", "/snapshots/{snapshot_id}"
         admin = "volume_extension:snapshot_admin_actions"
         update = "snapshot_extension:snapshot_actions:update_snapshot_status"
         unmanage = "snapshot_extension:snapshot_unmanage"
@@ -135,13 +135,13 @@ class Snapshots:
         ]
         return with_project_variants(
             [
-                Route("GET", top, "volume:get_all_snapshots", self.list),
-                Route("GET", f"{top}/detail", "volume:get_all_snapshots", self.detail),
-                Route("POST", top, "volume:create_snapshot", self.create, 202, CREATE),
-                Route("GET", single, "volume:get_snapshot", self.show),
-                Route("PUT", single, "volume:update_snapshot", self.update, 200, UPDATE),
-                Route("DELETE", single, "volume:delete_snapshot", self.delete, 202),
-                Actions("POST", f"{single}/action", actions).route,
+                Route("GET", collection_path, "volume:get_all_snapshots", self.list),
+                Route("GET", f"{collection_path}/detail", "volume:get_all_snapshots", self.detail),
+                Route("POST", collection_path, "volume:create_snapshot", self.create, 202, CREATE),
+                Route("GET", item_path, "volume:get_snapshot", self.show),
+                Route("PUT", item_path, "volume:update_snapshot", self.update, 200, UPDATE),
+                Route("DELETE", item_path, "volume:delete_snapshot", self.delete, 202),
+                Actions("POST", f"{item_path}/action", actions).route,
             ]
         )
 
@@ -154,8 +154,8 @@ class Snapshots:
         call.allow(of={"project_id": call.identity.project_id})
         listing = LISTING
         if call.microversion >= (3, 65):
-            more = {"consumes_quota": "consumes_quota"}
-            listing = listing._replace(filters={**FILTERS, **more})
+            extra_filters = {"consumes_quota": "consumes_quota"}
+            listing = listing._replace(filters={**FILTERS, **extra_filters})
         return await page(db, call, listing, *ownership_conditions(call, snapshots.TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -208,9 +208,9 @@ class Snapshots:
         body = call.part("snapshot")
         changes: Row = {}
         for name in ("name", "description"):
-            for spelled in (f"display_{name}", name):
-                if spelled in body:
-                    changes[name] = stripped(body[spelled])
+            for key in (f"display_{name}", name):
+                if key in body:
+                    changes[name] = stripped(body[key])
         async with self._database.write() as db:
             row = await self._row(db, call)
             await snapshots.change(db, self._service, row["id"], **changes)
@@ -253,10 +253,10 @@ class Snapshots:
                 )
             changes: Row = {"status": body["status"]}
             if progress is not None:
-                figure = str(progress).removesuffix("%")
-                if not figure.isdecimal() or len(figure) > 3 or int(figure) > 100:
+                percent = str(progress).removesuffix("%")
+                if not percent.isdecimal() or len(percent) > 3 or int(percent) > 100:
                     raise bad_request("progress must be a percentage")
-                changes["progress"] = f"{int(figure)}%"
+                changes["progress"] = f"{int(percent)}%"
             await snapshots.change(db, self._service, row["id"], **changes)
 
     async def unmanage(self, call: ApiRequest) -> None:

@@ -75,15 +75,15 @@ def format_transfer(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     return body
 
 
-def check_not_in_group_snapshot(pins: Sequence[Row]) -> None:
+def check_not_in_group_snapshot(snapshot_rows: Sequence[Row]) -> None:
     """Raise a 400 Fault if any snapshot belongs to a group snapshot.
 
     Otherwise the owner of the group snapshot could still delete it after the transfer.
     """
-    for pin in pins:
-        if pin["group_snapshot_id"] is not None:
+    for snapshot_row in snapshot_rows:
+        if snapshot_row["group_snapshot_id"] is not None:
             raise bad_request(
-                f"Snapshot {pin['id']} belongs to group snapshot {pin['group_snapshot_id']}: "
+                f"Snapshot {snapshot_row['id']} belongs to group snapshot {snapshot_row['group_snapshot_id']}: "
                 "delete that first."
             )
 
@@ -97,19 +97,19 @@ class Transfers:
         self._path = path
 
     def routes(self) -> list[Route]:
-        top = f"/{self._path}"
-        single = f"{top}/{{transfer_id}}"
+        collection_path = f"/{self._path}"
+        item_path = f"{collection_path}/{{transfer_id}}"
         since = (3, 55) if self._path == NEW else (3, 0)
         body = CREATE_NEW if self._path == NEW else CREATE_OLD
         accept = "volume:accept_transfer"
         return with_project_variants(
             [
-                Route("GET", top, "volume:get_all_transfers", self.list, since=since),
-                Route("GET", f"{top}/detail", "volume:get_all_transfers", self.detail, since=since),
-                Route("POST", top, "volume:create_transfer", self.create, 202, body, since=since),
-                Route("GET", single, "volume:get_transfer", self.show, since=since),
-                Route("DELETE", single, "volume:delete_transfer", self.delete, 202, since=since),
-                Route("POST", f"{single}/accept", accept, self.accept, 202, ACCEPT, since=since),
+                Route("GET", collection_path, "volume:get_all_transfers", self.list, since=since),
+                Route("GET", f"{collection_path}/detail", "volume:get_all_transfers", self.detail, since=since),
+                Route("POST", collection_path, "volume:create_transfer", self.create, 202, body, since=since),
+                Route("GET", item_path, "volume:get_transfer", self.show, since=since),
+                Route("DELETE", item_path, "volume:delete_transfer", self.delete, 202, since=since),
+                Route("POST", f"{item_path}/accept", accept, self.accept, 202, ACCEPT, since=since),
             ]
         )
 
@@ -164,12 +164,12 @@ class Transfers:
             if await volumes.get_attachments(db, volume["id"]):
                 raise bad_request(f"Volume {volume['id']} is being attached.")
             await references.check_can_leave_project(db, volume)
-            alone = as_bool(body.get("no_snapshots", False)) or call.microversion < (3, 55)
-            pins = await volumes.get_snapshots(db, volume["id"])
-            check_not_in_group_snapshot(pins)
-            for pin in pins:
-                if not alone and pin["status"] != "available":
-                    raise bad_request(f"Snapshot {pin['id']} is {pin['status']}.")
+            no_snapshots = as_bool(body.get("no_snapshots", False)) or call.microversion < (3, 55)
+            snapshot_rows = await volumes.get_snapshots(db, volume["id"])
+            check_not_in_group_snapshot(snapshot_rows)
+            for snapshot_row in snapshot_rows:
+                if not no_snapshots and snapshot_row["status"] != "available":
+                    raise bad_request(f"Snapshot {snapshot_row['id']} is {snapshot_row['status']}.")
             row: Row = {
                 "id": self._service.new_id(),
                 "volume_id": volume["id"],
@@ -177,7 +177,7 @@ class Transfers:
                 "name": stripped(body.get("name")),
                 "salt": salt,
                 "key_digest": digest(salt, key),
-                "no_snapshots": alone,
+                "no_snapshots": no_snapshots,
                 "destination_project_id": None,
                 "accepted": False,
                 "created_us": self._service.now_us(),
@@ -217,21 +217,21 @@ class Transfers:
 
     async def _change_owner(self, db: Connection, call: ApiRequest, volume: Row, row: Row) -> None:
         project_id, user_id = caller_project_id(call), call.identity.user_id
-        pins = await volumes.get_snapshots(db, volume["id"])
-        check_not_in_group_snapshot(pins)
-        if row["no_snapshots"] and pins:
+        snapshot_rows = await volumes.get_snapshots(db, volume["id"])
+        check_not_in_group_snapshot(snapshot_rows)
+        if row["no_snapshots"] and snapshot_rows:
             raise bad_request("The volume has snapshots, which are not included in the transfer.")
         await references.check_can_leave_project(db, volume)
         type_name = (await quotas.type_names(db)).get(volume["volume_type_id"], "")
-        size = volume["size"] + sum(pin["size"] for pin in pins)
-        quota_deltas = {"volumes": 1, "gigabytes": size, "snapshots": len(pins)}
+        size = volume["size"] + sum(snapshot_row["size"] for snapshot_row in snapshot_rows)
+        quota_deltas = {"volumes": 1, "gigabytes": size, "snapshots": len(snapshot_rows)}
         if project_id != volume["project_id"]:
             await quotas.check(db, project_id, quota_deltas, type_name)
         owner = {"project_id": project_id, "user_id": user_id}
-        since = {"owned_us": self._service.now_us()}
-        await volumes.begin(db, self._service, volume, VolumeEvent.OFFER_OVER, **owner, **since)
-        for pin in pins:
-            await snapshots.change(db, self._service, pin["id"], **owner)
+        owned_since = {"owned_us": self._service.now_us()}
+        await volumes.begin(db, self._service, volume, VolumeEvent.OFFER_OVER, **owner, **owned_since)
+        for snapshot_row in snapshot_rows:
+            await snapshots.change(db, self._service, snapshot_row["id"], **owner)
 
 
 def old_transfers(service: Service) -> Transfers:

@@ -88,7 +88,7 @@ class VolumeActions:
         upload = "volume_extension:volume_actions:upload_image"
         revert = single_key_body("snapshot_id", text(1, 255))
         bootable, readonly = single_key_body("bootable", flag), single_key_body("readonly", flag)
-        done = ObjectSchema({"error": boolean}, ["error"], more=False)
+        completion = ObjectSchema({"error": boolean}, ["error"], more=False)
         return [
             Action("os-extend", "volume:extend", self.extend, 202, EXTEND),
             Action("os-retype", "volume:retype", self.retype, 202, RETYPE),
@@ -123,7 +123,7 @@ class VolumeActions:
                 f"{ADMIN}:extend_volume_completion",
                 self.extended,
                 202,
-                done,
+                completion,
                 since=(3, 71),
             ),
         ]
@@ -138,8 +138,8 @@ class VolumeActions:
         size = int(call.body["os-extend"]["new_size"])
         async with self._database.write() as db:
             row = await self._row(db, call)
-            attached = call.microversion >= (3, 42)
-            volumes.check_status(row, "available", *(["in-use"] if attached else []))
+            allow_attached = call.microversion >= (3, 42)
+            volumes.check_status(row, "available", *(["in-use"] if allow_attached else []))
             if row["status"] == "in-use":
                 call.allow("volume:extend_attached_volume", of=policy_target(row))
             if size <= row["size"]:
@@ -155,10 +155,10 @@ class VolumeActions:
                 db, project_id, quota_deltas, type_names.get(row["volume_type_id"], "")
             )
             await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
-            wait_s = await references.change_deadline_s(db, row["engine_id"])
-            job = "volume.extend"
+            deadline_s = await references.change_deadline_s(db, row["engine_id"])
+            job_kind = "volume.extend"
             await job_queue.add(
-                db, self._service, call, job, row["id"], deadline_s=wait_s, size=size
+                db, self._service, call, job_kind, row["id"], deadline_s=deadline_s, size=size
             )
 
     async def extended(self, call: ApiRequest) -> None:
@@ -181,34 +181,34 @@ class VolumeActions:
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available", "in-use")
-            kind = await volume_types.get_usable(db, call, body["new_type"])
-            if kind["id"] == row["volume_type_id"]:
-                raise bad_request(f"The volume already has type {kind['name']}.")
-            unmet = volume_types.unmet_requirement(kind)
+            new_type = await volume_types.get_usable(db, call, body["new_type"])
+            if new_type["id"] == row["volume_type_id"]:
+                raise bad_request(f"The volume already has type {new_type['name']}.")
+            unmet = volume_types.unmet_requirement(new_type)
             if unmet is not None:
                 raise bad_request(f"No backend matches the volume type: {unmet}.")
-            if (kind["encryption"] is not None) != row["encrypted"]:
+            if (new_type["encryption"] is not None) != row["encrypted"]:
                 raise bad_request(
                     "Retype between encrypted and unencrypted types is not possible: copy the "
                     "volume."
                 )
-            old = await volume_types.find(db, row["volume_type_id"])
-            if old is not None and volume_types.storage_settings(
-                old
-            ) != volume_types.storage_settings(kind):
+            old_type = await volume_types.find(db, row["volume_type_id"])
+            if old_type is not None and volume_types.storage_settings(
+                old_type
+            ) != volume_types.storage_settings(new_type):
                 raise bad_request(
                     "Retype between types with different storage settings is not possible: "
                     "copy the volume."
                 )
-            shareable = volume_types.allows_multiattach(kind)
-            if row["status"] == "in-use" and shareable != row["multiattach"]:
+            multiattach = volume_types.allows_multiattach(new_type)
+            if row["status"] == "in-use" and multiattach != row["multiattach"]:
                 raise bad_request(
                     "The multiattach setting of an attached volume cannot be changed."
                 )
             project_id = row["project_id"]
-            moved = {f"volumes_{kind['name']}": 1, f"gigabytes_{kind['name']}": row["size"]}
-            await quotas.check(db, project_id, moved)
-            changes = {"volume_type_id": kind["id"], "multiattach": shareable}
+            quota_deltas = {f"volumes_{new_type['name']}": 1, f"gigabytes_{new_type['name']}": row["size"]}
+            await quotas.check(db, project_id, quota_deltas)
+            changes = {"volume_type_id": new_type["id"], "multiattach": multiattach}
             await volumes.change(db, self._service, row["id"], **changes)
 
     async def revert(self, call: ApiRequest) -> None:
@@ -296,19 +296,19 @@ class VolumeActions:
                 raise bad_request(f"Must specify a valid status: {body['status'][:80]}")
             changes["status"] = body["status"].lower()
         if "migration_status" in body:
-            moved = body["migration_status"]
-            changes["migration_status"] = None if moved in {None, "none"} else moved[:64]
+            migration_status = body["migration_status"]
+            changes["migration_status"] = None if migration_status in {None, "none"} else migration_status[:64]
         detached = body.get("attach_status") == "detached"
         async with self._database.read() as db:
             row = await self._row(db, call)
             attachment_rows = await volumes.get_attachments(db, row["id"]) if detached else []
             await attachments.check_no_server(db, self._service, call, *attachment_rows)
         # Close each export, so that no client writes through a deleted attachment.
-        for one_of in attachment_rows:
-            await export_placement.close_export(self._service, one_of)
+        for attachment_row in attachment_rows:
+            await export_placement.close_export(self._service, attachment_row)
         async with self._database.write() as db:
-            for one_of in attachment_rows:
-                await attachments.remove(db, self._service, one_of)
+            for attachment_row in attachment_rows:
+                await attachments.remove(db, self._service, attachment_row)
             if changes.get("status", "deleting") != "deleting":
                 await job_queue.cancel_queued(db, row["id"], "volume.delete")
                 await job_queue.check_idle(db, row["group_id"] or "", "group.delete")

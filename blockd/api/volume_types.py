@@ -89,7 +89,7 @@ class VolumeTypes:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/types", "/types/{type_id}"
+        collection_path, item_path = "/types", "/types/{type_id}"
         rule, access = "volume_extension:type", "volume_extension:volume_type_access"
         actions = [
             Action(
@@ -109,19 +109,19 @@ class VolumeTypes:
         ]
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}_get_all", self.list),
-                Route("POST", top, f"{rule}_create", self.create, 200, CREATE),
-                Route("GET", f"{top}/default", f"{rule}_get", self.default),
-                Route("GET", single, f"{rule}_get", self.show),
-                Route("PUT", single, f"{rule}_update", self.update, 200, UPDATE),
-                Route("DELETE", single, f"{rule}_delete", self.delete, 202),
+                Route("GET", collection_path, f"{rule}_get_all", self.list),
+                Route("POST", collection_path, f"{rule}_create", self.create, 200, CREATE),
+                Route("GET", f"{collection_path}/default", f"{rule}_get", self.default),
+                Route("GET", item_path, f"{rule}_get", self.show),
+                Route("PUT", item_path, f"{rule}_update", self.update, 200, UPDATE),
+                Route("DELETE", item_path, f"{rule}_delete", self.delete, 202),
                 Route(
                     "GET",
-                    f"{single}/os-volume-type-access",
+                    f"{item_path}/os-volume-type-access",
                     f"{access}:get_all_for_type",
                     self.projects,
                 ),
-                Actions("POST", f"{single}/action", actions).route,
+                Actions("POST", f"{item_path}/action", actions).route,
             ]
         )
 

@@ -83,14 +83,14 @@ TIME_COLUMNS = {"created_at": "created_us", "updated_at": "updated_us"}
 
 def listing_for(call: ApiRequest) -> Listing:
     """Return the listing with the filters allowed for this microversion and caller."""
-    more = {}
+    extra_filters = {}
     if call.microversion >= (3, 10):
-        more["group_id"] = "group_id"
+        extra_filters["group_id"] = "group_id"
     if call.microversion >= (3, 65):
-        more["consumes_quota"] = "consumes_quota"
+        extra_filters["consumes_quota"] = "consumes_quota"
     if call.is_allowed("context_is_admin"):
-        more.update({"id": "id", "user_id": "user_id", "snapshot_id": "snapshot_id"})
-    return LISTING._replace(filters={**FILTERS, **more})
+        extra_filters.update({"id": "id", "user_id": "user_id", "snapshot_id": "snapshot_id"})
+    return LISTING._replace(filters={**FILTERS, **extra_filters})
 
 
 def time_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
@@ -108,8 +108,8 @@ def time_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
             continue
         column = volumes.TABLE.c[name]
         for part in raw.split(","):
-            operator, _, moment = part.partition(":")
-            us = parse_time(moment)
+            operator, _, timestamp = part.partition(":")
+            us = parse_time(timestamp)
             if us is None or operator not in OPERATORS:
                 raise bad_request(f"Invalid value for {field}: '{part[:80]}'")
             clauses.append(OPERATORS[operator](column, us))
@@ -124,16 +124,16 @@ class Volumes:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/volumes", "/volumes/{volume_id}"
+        collection_path, item_path = "/volumes", "/volumes/{volume_id}"
         return with_project_variants(
             [
-                Route("GET", top, "volume:get_all", self.list),
-                Route("GET", f"{top}/detail", "volume:get_all", self.detail),
-                Route("GET", f"{top}/summary", "volume:get_all", self.summary, since=(3, 12)),
-                Route("POST", top, "volume:create", self.create, 202, CREATE),
-                Route("GET", single, "volume:get", self.show),
-                Route("PUT", single, "volume:update", self.update, 200, UPDATE),
-                Route("DELETE", single, "volume:delete", self.delete, 202),
+                Route("GET", collection_path, "volume:get_all", self.list),
+                Route("GET", f"{collection_path}/detail", "volume:get_all", self.detail),
+                Route("GET", f"{collection_path}/summary", "volume:get_all", self.summary, since=(3, 12)),
+                Route("POST", collection_path, "volume:create", self.create, 202, CREATE),
+                Route("GET", item_path, "volume:get", self.show),
+                Route("PUT", item_path, "volume:update", self.update, 200, UPDATE),
+                Route("DELETE", item_path, "volume:delete", self.delete, 202),
             ]
         )
 
@@ -242,9 +242,9 @@ class Volumes:
             raise bad_request("At least one attribute must be given.")
         changes: Row = {}
         for name in ("name", "description"):
-            for spelled in (f"display_{name}", name):
-                if spelled in body:
-                    changes[name] = stripped(body[spelled])
+            for key in (f"display_{name}", name):
+                if key in body:
+                    changes[name] = stripped(body[key])
         if body.get("metadata") is not None:
             changes["metadata"] = body["metadata"]
         async with self._database.write() as db:

@@ -66,11 +66,11 @@ def decode(data: bytes, digest: str | None) -> Manifest:
         manifest = msgspec.json.decode(data, type=Manifest)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         raise Corrupt("BadManifest", "the backup's manifest cannot be read") from None
-    limit = -(-manifest.size // manifest.chunk_bytes) if manifest.chunk_bytes > 0 else 0
-    sane = manifest.format == FORMAT and manifest.chunk_bytes == CHUNK_BYTES and manifest.size > 0
-    if not sane or not all(
-        0 <= at < limit and 0 < chunk.length <= manifest.chunk_bytes
-        for at, chunk in manifest.chunks.items()
+    chunk_count = -(-manifest.size // manifest.chunk_bytes) if manifest.chunk_bytes > 0 else 0
+    is_valid = manifest.format == FORMAT and manifest.chunk_bytes == CHUNK_BYTES and manifest.size > 0
+    if not is_valid or not all(
+        0 <= index < chunk_count and 0 < chunk.length <= manifest.chunk_bytes
+        for index, chunk in manifest.chunks.items()
     ):
         raise Corrupt("BadManifest", "the backup's manifest is inconsistent")
     return manifest

@@ -35,8 +35,8 @@ CONNECTABLE = frozenset({*IDLE_STATUSES, "extending", "error_extending", "upload
 async def expire_pending(db: Connection, attachment_ids: Sequence[str]) -> None:
     """Mark the given attachments as expired if they are still pending."""
     event = AttachmentEvent.EXPIRED.value
-    coming = TABLE.c.id.in_(attachment_ids), TABLE.c.status.in_(event.sources)
-    await rows.update_where(db, TABLE, {"status": event.to}, *coming)
+    pending = TABLE.c.id.in_(attachment_ids), TABLE.c.status.in_(event.sources)
+    await rows.update_where(db, TABLE, {"status": event.to}, *pending)
 
 
 async def check_no_server(
@@ -100,8 +100,8 @@ async def reserve(
         Fault: 400 if the volume is unavailable, or is read-only and `mode` is "rw".
     """
     shared = volume["multiattach"] and volume["status"] in IDLE_STATUSES
-    free = ("available", "creating") if unmade else ("available",)
-    status_allowed = volume["status"] in free or service.env.mutant_enabled("status-not-asked")
+    allowed_statuses = ("available", "creating") if unmade else ("available",)
+    status_allowed = volume["status"] in allowed_statuses or service.env.mutant_enabled("status-not-asked")
     if not shared and (not status_allowed or await volumes.get_attachments(db, volume["id"])):
         raise bad_request(
             f"Volume {volume['id']} status must be available to reserve, but the current "
@@ -142,17 +142,17 @@ async def replace(db: Connection, service: Service, row: Row) -> Row:
     No other client can reserve the volume meanwhile, regardless of other operations on it.
     """
     volume = await volumes.get(db, row["volume_id"])
-    fresh = new_row(service, volume, mode=row["mode"], instance_id=row["instance_id"])
+    replacement = new_row(service, volume, mode=row["mode"], instance_id=row["instance_id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-    await rows.insert(db, TABLE, fresh)
+    await rows.insert(db, TABLE, replacement)
     await volumes.move(db, service, volume["id"], VolumeEvent.ATTACHMENTS_CHANGED)
-    return fresh
+    return replacement
 
 
 async def get_limits(db: Connection, volume: Row) -> Limits:
     """Return the I/O limits from the QoS specs of a volume's type."""
-    kind = await rows.by_id(db, volume_types.TABLE, volume["volume_type_id"])
-    return Limits() if kind is None else await volume_types.get_limits(db, kind, volume["size"])
+    type_row = await rows.by_id(db, volume_types.TABLE, volume["volume_type_id"])
+    return Limits() if type_row is None else await volume_types.get_limits(db, type_row, volume["size"])
 
 
 async def connect(

@@ -54,8 +54,8 @@ async def shares_objects(db: Connection, row: Row) -> bool:
 
     This happens when a backup record is imported under another ID.
     """
-    same = (TABLE.c.container == row["container"], TABLE.c.prefix == row["prefix"])
-    return await rows.count(db, TABLE, *same, TABLE.c.id != row["id"]) > 0
+    same_location = (TABLE.c.container == row["container"], TABLE.c.prefix == row["prefix"])
+    return await rows.count(db, TABLE, *same_location, TABLE.c.id != row["id"]) > 0
 
 
 async def with_dependents(db: Connection, *backup_ids: str) -> set[str]:

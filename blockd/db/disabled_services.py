@@ -17,5 +17,5 @@ BACKUP, VOLUME = "cinder-backup", "cinder-volume"
 
 async def is_disabled(db: Connection, binary: str) -> bool:
     """Return True if the service with this binary name is disabled or frozen."""
-    off = sa.select(TABLE).where(TABLE.c.binary == binary, TABLE.c.disabled.is_(True))
-    return await rows.fetch_one(db, off) is not None
+    query = sa.select(TABLE).where(TABLE.c.binary == binary, TABLE.c.disabled.is_(True))
+    return await rows.fetch_one(db, query) is not None

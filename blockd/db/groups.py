@@ -49,10 +49,10 @@ async def get_type(db: Connection, context: RequestContext, reference: str) -> R
     return row
 
 
-async def check_free(db: Connection, name: str, but: str = "") -> None:
+async def check_free(db: Connection, name: str, exclude_id: str = "") -> None:
     """Raise a 409 Fault if another group type has this name."""
     row = await get_type_by_name(db, name)
-    if row is not None and row["id"] != but:
+    if row is not None and row["id"] != exclude_id:
         raise conflict(f"Group Type {name[:80]} already exists.")
 
 
@@ -68,8 +68,8 @@ async def change(db: Connection, service: Service, group_id: str, **changes: obj
 
 async def check_type(db: Connection, row: Row, reference: str) -> None:
     """Raise a 400 Fault unless the group accepts the given volume type."""
-    kind = await volume_types.find(db, reference)
-    if kind is None or kind["id"] not in row["volume_types"]:
+    type_row = await volume_types.find(db, reference)
+    if type_row is None or type_row["id"] not in row["volume_types"]:
         raise bad_request(f"Group {row['id']} does not support volumes of type {reference[:80]}.")
 
 

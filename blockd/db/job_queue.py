@@ -62,13 +62,13 @@ async def add(
 
 
 async def add_followup(
-    db: Connection, service: Service, before: Row, kind: str, subject_id: str, **parameters: Any
+    db: Connection, service: Service, previous_job: Row, kind: str, subject_id: str, **parameters: Any
 ) -> None:
     """Queue a follow-up job for the requester of an earlier job.
 
     Call this in the transaction that finishes the earlier job.
     """
-    requester = Requester(before["project_id"], before["user_id"], before["request_id"])
+    requester = Requester(previous_job["project_id"], previous_job["user_id"], previous_job["request_id"])
     now_us, job_id = service.now_us(), service.new_id()
     job = Job(job_id, kind, subject_id, requester, now_us, FOLLOW_S, parameters=parameters)
     await JOBS.add(db, job)
@@ -77,22 +77,22 @@ async def add_followup(
 
 async def run_now(db: Connection, service: Service, subject_id: str, kind: str) -> None:
     """Make a delayed job runnable immediately."""
-    same = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind, TABLE.c.owner.is_(None))
-    await rows.update_where(db, TABLE, {"lease_us": service.now_us()}, *same)
+    conditions = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind, TABLE.c.owner.is_(None))
+    await rows.update_where(db, TABLE, {"lease_us": service.now_us()}, *conditions)
     after_commit(db, "volume", service.wake)
 
 
 async def cancel_queued(db: Connection, subject_id: str, kind: str) -> None:
     """Cancel a queued job, or raise a 409 Fault if a worker is running it."""
-    same = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind)
-    await rows.delete(db, TABLE, *same, TABLE.c.owner.is_(None))
+    conditions = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind)
+    await rows.delete(db, TABLE, *conditions, TABLE.c.owner.is_(None))
     await check_idle(db, subject_id, kind)
 
 
 async def check_idle(db: Connection, subject_id: str, kind: str) -> None:
     """Raise a 409 Fault if a worker is running this kind of job on the subject."""
-    same = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind)
-    if await rows.count(db, TABLE, *same, TABLE.c.owner.is_not(None)):
+    conditions = (TABLE.c.subject_id == subject_id, TABLE.c.kind == kind)
+    if await rows.count(db, TABLE, *conditions, TABLE.c.owner.is_not(None)):
         raise conflict(f"A job is in progress on {subject_id}: try again.")
 
 
@@ -108,12 +108,12 @@ async def stop(service: Service, subject_id: str, kinds: Mapping[str, OnFailure 
         Unavailable: A worker is running one of the jobs.
     """
     async with service.database.write() as db:
-        same = (TABLE.c.subject_id == subject_id, TABLE.c.kind.in_(kinds))
-        waiting = (*same, TABLE.c.owner.is_(None))
-        for row in await rows.fetch_all(db, sa.select(TABLE).where(*waiting)):
+        conditions = (TABLE.c.subject_id == subject_id, TABLE.c.kind.in_(kinds))
+        queued = (*conditions, TABLE.c.owner.is_(None))
+        for row in await rows.fetch_all(db, sa.select(TABLE).where(*queued)):
             on_failure = kinds[row["kind"]]
             if on_failure is not None:
                 await on_failure(service, db, row, "it was removed")
-        await rows.delete(db, TABLE, *waiting)
-        if await rows.count(db, TABLE, *same):
+        await rows.delete(db, TABLE, *queued)
+        if await rows.count(db, TABLE, *conditions):
             raise Unavailable("Busy", "the resource is still being created")

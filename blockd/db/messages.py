@@ -32,25 +32,25 @@ TYPES = {"volume": "VOLUME", "snapshot": "VOLUME_SNAPSHOT", "backup": "VOLUME_BA
 
 
 async def create_for_job(
-    db: Connection, service: Service, work: Row, text: str, *, event: str | None = None
+    db: Connection, service: Service, job_row: Row, text: str, *, event: str | None = None
 ) -> None:
     """Create a user message that explains to a job's project why the job failed.
 
     Jobs that a service requested for its own use produce no message.
     """
-    if work["user_id"] == USER_ID:
+    if job_row["user_id"] == USER_ID:
         return
     now_us = service.now_us()
-    kind = str(work["kind"])
+    kind = str(job_row["kind"])
     await rows.insert(
         db,
         TABLE,
         {
             "id": service.new_id(),
-            "project_id": work["project_id"],
-            "request_id": work["request_id"] or "req-none",
+            "project_id": job_row["project_id"],
+            "request_id": job_row["request_id"] or "req-none",
             "resource_type": TYPES.get(kind.partition(".")[0], "VOLUME"),
-            "resource_id": work["subject_id"],
+            "resource_id": job_row["subject_id"],
             "event_id": EVENTS.get(event or kind, "VOLUME_VOLUME_000_001"),
             "level": "ERROR",
             "text": text[:1000],

@@ -37,7 +37,7 @@ async def type_names(db: Connection) -> dict[str, str]:
     """Return the names of all volume types, keyed by ID."""
     table = volume_type.volume_type
     result = await db.execute(sa.select(table.c.id, table.c.name))
-    return {str(name): str(text) for name, text in result}
+    return {str(type_id): str(type_name) for type_id, type_name in result}
 
 
 def per_type_resource_names(names: Iterable[str]) -> list[str]:
@@ -84,12 +84,12 @@ async def get_usage(db: Connection, project_id: str) -> dict[str, int]:
                 used[resource + suffix] = used.get(resource + suffix, 0) + int(count)
                 gigabytes = "gigabytes" + suffix
                 used[gigabytes] = used.get(gigabytes, 0) + int(size or 0)
-    for type_id, more in await _pending_extends(db, project_id):
+    for type_id, delta in await _pending_extends(db, project_id):
         for suffix in ["", f"_{names[type_id]}"] if type_id in names else [""]:
-            used["gigabytes" + suffix] += more
+            used["gigabytes" + suffix] += delta
     table = backup.backup
-    both = sa.select(sa.func.count(), sa.func.sum(table.c.size))
-    count, size = (await db.execute(both.where(table.c.project_id == project_id))).one()
+    totals_query = sa.select(sa.func.count(), sa.func.sum(table.c.size))
+    count, size = (await db.execute(totals_query.where(table.c.project_id == project_id))).one()
     used["backups"], used["backup_gigabytes"] = int(count), int(size or 0)
     used["groups"] = await rows.count(db, group.group, group.group.c.project_id == project_id)
     return used
@@ -98,7 +98,7 @@ async def get_usage(db: Connection, project_id: str) -> dict[str, int]:
 async def _pending_extends(db: Connection, project_id: str) -> list[tuple[str, int]]:
     """Return (type ID, added GiB) for each pending extend, which counts as usage."""
     volume_table, jobs = volume.volume, job_tables.job
-    promised = sa.select(
+    query = sa.select(
         volume_table.c.volume_type_id, volume_table.c.size, jobs.c.parameters
     ).where(
         jobs.c.subject_id == volume_table.c.id,
@@ -106,7 +106,7 @@ async def _pending_extends(db: Connection, project_id: str) -> list[tuple[str, i
         volume_table.c.project_id == project_id,
         volume_table.c.consumes_quota,
     )
-    pending_extends = (await db.execute(promised)).all()
+    pending_extends = (await db.execute(query)).all()
     return [(type_id, parameters["size"] - size) for type_id, size, parameters in pending_extends]
 
 
@@ -118,11 +118,11 @@ async def check(
     If `type_name` is given, the quotas of that volume type also apply.
     """
     limits, used = await get_limits(db, project_id), await get_usage(db, project_id)
-    for resource, more in deltas.items():
+    for resource, delta in deltas.items():
         for name in (resource, f"{resource}_{type_name}" if type_name else ""):
             limit = limits.get(name, -1)
-            if more > 0 and limit >= 0 and used.get(name, 0) + more > limit:
-                raise over_quota(name, wanted=more, used=used.get(name, 0), limit=limit)
+            if delta > 0 and limit >= 0 and used.get(name, 0) + delta > limit:
+                raise over_quota(name, wanted=delta, used=used.get(name, 0), limit=limit)
 
 
 async def check_size(db: Connection, project_id: str, size: int) -> None:

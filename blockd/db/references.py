@@ -43,11 +43,11 @@ def engine_attributes(context: RequestContext, row: Row) -> Row:
     return {f"ringstack:{name}": row[name] for name in ENGINE if name in row}
 
 
-async def get_referenced_pins(db: Connection, engine_id: str, but: str = "") -> frozenset[str]:
-    """Return the pins of a library volume that snapshots reference, except `but`."""
+async def get_referenced_pins(db: Connection, engine_id: str, exclude: str = "") -> frozenset[str]:
+    """Return the pins of a library volume that snapshots reference, except `exclude`."""
     table = snapshots.TABLE
     statement = sa.select(table.c.engine_snapshot_id).where(table.c.engine_id == engine_id)
-    return frozenset(str(name) for (name,) in (await db.execute(statement)).all()) - {but}
+    return frozenset(str(name) for (name,) in (await db.execute(statement)).all()) - {exclude}
 
 
 async def is_referenced_by_volume(db: Connection, engine_id: str, but: str = "") -> bool:
@@ -58,15 +58,15 @@ async def is_referenced_by_volume(db: Connection, engine_id: str, but: str = "")
     columns = volumes.TABLE.c
     if await rows.count(db, volumes.TABLE, columns.engine_id == engine_id, columns.id != but):
         return True
-    given_up = unmanaged.unmanaged
-    return await rows.count(db, given_up, given_up.c.engine_id == engine_id) > 0
+    unmanaged_table = unmanaged.unmanaged
+    return await rows.count(db, unmanaged_table, unmanaged_table.c.engine_id == engine_id) > 0
 
 
 async def _read(db: Connection, engine_id: str, *kinds: str) -> list[Row]:
     """Return the parameters of jobs of these kinds that read a library volume."""
     table = job_queue.TABLE
-    making = sa.select(table.c.parameters).where(table.c.kind.in_(kinds))
-    all_parameters = [row["parameters"] for row in await rows.fetch_all(db, making)]
+    query = sa.select(table.c.parameters).where(table.c.kind.in_(kinds))
+    all_parameters = [row["parameters"] for row in await rows.fetch_all(db, query)]
     return [parameters for parameters in all_parameters if parameters.get("engine_id") == engine_id]
 
 
@@ -113,14 +113,14 @@ async def check_unread(service: Service, engine_id: str, pin: str = "") -> None:
     These jobs were accepted earlier, so any change or deletion of their source must wait for them.
     """
     snapshot_table = snapshots.TABLE
-    taking = (snapshot_table.c.engine_id == engine_id, snapshot_table.c.status == "creating")
+    being_created = (snapshot_table.c.engine_id == engine_id, snapshot_table.c.status == "creating")
     async with service.database.read() as db:
-        read = await _read(db, engine_id, job_queue.CREATE, job_queue.COPY)
+        readers = await _read(db, engine_id, job_queue.CREATE, job_queue.COPY)
         if pin:
-            read = [
-                parameters for parameters in read if parameters.get("engine_snapshot_id") == pin
+            readers = [
+                parameters for parameters in readers if parameters.get("engine_snapshot_id") == pin
             ]
-        busy = bool(read) or (not pin and await rows.count(db, snapshot_table, *taking) > 0)
+        busy = bool(readers) or (not pin and await rows.count(db, snapshot_table, *being_created) > 0)
     if busy:
         raise Unavailable("BeingRead", "a job is still reading from this resource")
 
@@ -140,8 +140,8 @@ async def remove(service: Service, engine_id: str, *, of: str = "") -> None:
             return
         table = snapshots.TABLE
         own_pins = sa.select(table.c.engine_snapshot_id).where(table.c.volume_id == of)
-        going = {str(name) for (name,) in (await db.execute(own_pins)).all()}
-        keep = await get_referenced_pins(db, engine_id) - going
+        deleted_pins = {str(name) for (name,) in (await db.execute(own_pins)).all()}
+        keep = await get_referenced_pins(db, engine_id) - deleted_pins
     writer = ""
     # A partly deleted volume cannot be described, but must still be deleted.
     with suppress(NotFound):
@@ -166,7 +166,7 @@ async def remove_pin(service: Service, engine_id: str, pin: str) -> None:
         await service.volumes.drop_snapshot(engine_id, pin)
 
 
-async def queue_cleanup(db: Connection, service: Service, before: Row, *engine_ids: str) -> None:
+async def queue_cleanup(db: Connection, service: Service, previous_job: Row, *engine_ids: str) -> None:
     """Queue cleanup jobs for library volumes that have lost their last reference.
 
     Call this in the transaction that deletes the referencing rows.
@@ -175,4 +175,4 @@ async def queue_cleanup(db: Connection, service: Service, before: Row, *engine_i
         if not (
             await is_referenced_by_volume(db, engine_id) or await get_referenced_pins(db, engine_id)
         ):
-            await job_queue.add_followup(db, service, before, "volume.tidy", engine_id)
+            await job_queue.add_followup(db, service, previous_job, "volume.tidy", engine_id)

@@ -39,10 +39,10 @@ async def move(
 ) -> bool:
     """Apply an event if the snapshot's status allows it, and return True if it did."""
     changes["updated_us"] = service.now_us()
-    moved = await rows.transition(db, TABLE, snapshot_id, event.value, changes)
-    if moved and event is SnapshotEvent.CREATED:
+    applied = await rows.transition(db, TABLE, snapshot_id, event.value, changes)
+    if applied and event is SnapshotEvent.CREATED:
         happened(db, "snapshot", "create", {"id": snapshot_id})
-    return moved
+    return applied
 
 
 async def begin(db: Connection, service: Service, row: Row, event: SnapshotEvent) -> None:

@@ -115,10 +115,10 @@ async def in_use(db: Connection, type_id: str) -> bool:
     return await rows.count(db, volume.volume, volume.volume.c.volume_type_id == type_id) > 0
 
 
-async def check_free(db: Connection, name: str, but: str = "") -> None:
+async def check_free(db: Connection, name: str, exclude_id: str = "") -> None:
     """Raise a 409 Fault if another volume type has this name."""
     row = await get_by_name(db, name)
-    if row is not None and row["id"] != but:
+    if row is not None and row["id"] != exclude_id:
         raise conflict(f"Volume Type {name[:80]} already exists.")
 
 
@@ -161,9 +161,9 @@ async def get_limits(db: Connection, row: Row, size: int) -> Limits:
 
     def figure(name: str) -> int:
         raw = str(specs.get(f"{name}_sec", "") or "0")
-        each = str(specs.get(f"{name}_sec_per_gb", "") or "0")
+        per_gb = str(specs.get(f"{name}_sec_per_gb", "") or "0")
         value = int(raw) if raw.isdecimal() else 0
-        return int(each) * size if each.isdecimal() and int(each) else value
+        return int(per_gb) * size if per_gb.isdecimal() and int(per_gb) else value
 
     return Limits(
         read_iops=figure("read_iops"),

@@ -47,18 +47,18 @@ async def move(
     `changes` are written together with the new status.
     """
     _notify_accounting(db, volume_id, changes)
-    to = event.value
-    if to.to == IDLE:
+    step = event.value
+    if step.to == IDLE:
         attachment_rows = await get_attachments(db, volume_id)
-        to = to._replace(
+        step = step._replace(
             to=idle_status(attachment_row["status"] for attachment_row in attachment_rows)
         )
-    moved = await rows.transition(
-        db, TABLE, volume_id, to, {**changes, "updated_us": service.now_us()}
+    applied = await rows.transition(
+        db, TABLE, volume_id, step, {**changes, "updated_us": service.now_us()}
     )
-    if moved and event in COMPLETION_EVENTS:
+    if applied and event in COMPLETION_EVENTS:
         happened(db, "volume", COMPLETION_EVENTS[event], {"id": volume_id})
-    return moved
+    return applied
 
 
 async def begin(
@@ -72,9 +72,9 @@ async def begin(
 
 async def remove(db: Connection, row: Row) -> None:
     """Delete a volume row with its snapshots and notify usage accounting."""
-    pins = await get_snapshots(db, row["id"])
+    snapshot_rows = await get_snapshots(db, row["id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-    for kind, deleted_row in (*(("snapshot", pin) for pin in pins), ("volume", row)):
+    for kind, deleted_row in (*(("snapshot", snapshot_row) for snapshot_row in snapshot_rows), ("volume", row)):
         changed(db, kind, deleted_row["id"])
         happened(db, kind, "delete", deleted_row)
 
@@ -93,8 +93,8 @@ async def get_attachments(db: Connection, *volume_ids: str) -> list[Row]:
 async def has_pending_transfer(db: Connection, volume_id: str) -> bool:
     """Return True if the volume has a pending transfer."""
     table = transfer.transfer
-    open_ones = (table.c.volume_id == volume_id, table.c.accepted == sa.false())
-    return await rows.count(db, table, *open_ones) > 0
+    not_accepted = (table.c.volume_id == volume_id, table.c.accepted == sa.false())
+    return await rows.count(db, table, *not_accepted) > 0
 
 
 def check_status(row: Row, *allowed: str) -> None:

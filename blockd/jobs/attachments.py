@@ -12,15 +12,15 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 
-async def expire(service: Service, work: Row) -> Finish:
+async def expire(service: Service, job_row: Row) -> Finish:
     """Mark a pending attachment as expired, close its export and delete it."""
-    name = work["subject_id"]
+    attachment_id = job_row["subject_id"]
     async with service.database.write() as db:
         if not await rows.transition(
-            db, attachments.TABLE, name, AttachmentEvent.EXPIRED.value, {}
+            db, attachments.TABLE, attachment_id, AttachmentEvent.EXPIRED.value, {}
         ):
             return no_op
-        row = await attachments.get(db, name)
+        row = await attachments.get(db, attachment_id)
     await export_placement.close_export(service, row)
 
     async def finish(db: Connection) -> None:

@@ -56,14 +56,14 @@ async def _changed_chunks(
     """Return the chunks changed since the parent's pin, or None if that pin is gone."""
     if parent["engine_id"] != engine_id or parent["engine_snapshot_id"] is None:
         return None
-    touched: set[int] = set()
+    changed_chunks: set[int] = set()
     try:
         async for extent in service.volumes.changes(engine_id, parent["engine_snapshot_id"], pin):
             last = (extent.offset + extent.length - 1) // CHUNK_BYTES
-            touched.update(range(extent.offset // CHUNK_BYTES, last + 1))
+            changed_chunks.update(range(extent.offset // CHUNK_BYTES, last + 1))
     except NotFound:
         return None
-    return touched
+    return changed_chunks
 
 
 async def _data_chunks(disk: Disk) -> set[int]:
@@ -82,25 +82,25 @@ async def _store(
 ) -> dict[int, Chunk]:
     """Upload the given chunks that differ from `old`, and return the full chunk map."""
     chunks = dict(old)
-    for at in sorted(indexes):
-        offset = at * CHUNK_BYTES
+    for index in sorted(indexes):
+        offset = index * CHUNK_BYTES
         data = bytes(await disk.read(offset, min(CHUNK_BYTES, disk.size - offset)))
         if not any(data):
-            chunks.pop(at, None)
+            chunks.pop(index, None)
             continue
         digest = manifest.digest_of(data)
-        if at in old and old[at].digest == digest:
+        if index in old and old[index].digest == digest:
             continue
-        name = f"{row['prefix']}/{at:08x}"
+        name = f"{row['prefix']}/{index:08x}"
         await service.chunks.put(row["container"], name, data)
-        chunks[at] = Chunk(name, digest, len(data))
+        chunks[index] = Chunk(name, digest, len(data))
     return chunks
 
 
-async def create(service: Service, work: Row) -> Finish:
+async def create(service: Service, job_row: Row) -> Finish:
     """Copy a volume or snapshot into backup objects and write the manifest."""
     async with service.database.read() as db:
-        row = await backups.get(db, work["subject_id"])
+        row = await backups.get(db, job_row["subject_id"])
         parent = await backups.get(db, row["parent_id"]) if row["parent_id"] else None
         volume = await volumes.get(db, row["volume_id"])
     engine_id, pin = await _pin(service, row, volume)
@@ -112,13 +112,13 @@ async def create(service: Service, work: Row) -> Finish:
             # A snapshot can be older and smaller than the parent backup, so drop chunks beyond its
             # size.
             parent_chunks = (await _load_manifest(service, parent)).chunks
-            old = {at: chunk for at, chunk in parent_chunks.items() if at * CHUNK_BYTES < disk.size}
-            touched = await _changed_chunks(service, parent, engine_id, pin)
-            indexes = (indexes | set(old)) if touched is None else touched
+            old = {index: chunk for index, chunk in parent_chunks.items() if index * CHUNK_BYTES < disk.size}
+            changed_chunks = await _changed_chunks(service, parent, engine_id, pin)
+            indexes = (indexes | set(old)) if changed_chunks is None else changed_chunks
         chunks = await _store(service, row, disk, indexes, old)
         # Use the attributes saved at request time, so that every attempt writes the same manifest.
-        about = msgspec.convert(work["parameters"].get("about") or volume, VolumeAttributes)
-        new_manifest = Manifest(row["id"], row["volume_id"], disk.size, chunks, about)
+        attributes = msgspec.convert(job_row["parameters"].get("about") or volume, VolumeAttributes)
+        new_manifest = Manifest(row["id"], row["volume_id"], disk.size, chunks, attributes)
     finally:
         await disk.close()
     data = manifest.encode(new_manifest)
@@ -135,7 +135,7 @@ async def create(service: Service, work: Row) -> Finish:
         }
         await backups.change(db, service, row["id"], **changes)
         await backups.move(db, service, row["id"], BackupEvent.CREATED)
-        await _release(db, service, work)
+        await _release(db, service, job_row)
 
     return finish
 
@@ -146,10 +146,10 @@ async def _drop_older_pins(service: Service, row: Row, engine_id: str, pin: str)
     The newest pin is kept for the next incremental backup.
     """
     async with service.database.read() as db:
-        making = await backups.list_creating(db, row["volume_id"])
+        running_backups = await backups.list_creating(db, row["volume_id"])
     needed_pins = {
         pin,
-        *(f"backup-{backup_row[name]}" for backup_row in making for name in ("id", "parent_id")),
+        *(f"backup-{backup_row[name]}" for backup_row in running_backups for name in ("id", "parent_id")),
     }
     with suppress(NotFound):
         info = await service.volumes.describe(engine_id)
@@ -158,48 +158,48 @@ async def _drop_older_pins(service: Service, row: Row, engine_id: str, pin: str)
                 await service.volumes.drop_snapshot(engine_id, library_pin.id)
 
 
-async def _release(db: Connection, service: Service, work: Row) -> None:
+async def _release(db: Connection, service: Service, job_row: Row) -> None:
     """Return the source volume or snapshot to its status before the backup."""
-    parameters = work["parameters"]
+    parameters = job_row["parameters"]
     if parameters.get("snapshot_id") is not None:
         await snapshots.move(db, service, parameters["snapshot_id"], SnapshotEvent.BACKED_UP)
     else:
         await volumes.move(db, service, parameters["volume_id"], VolumeEvent.BACKED_UP)
 
 
-async def on_create_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_create_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the backup as failed, release its source and notify the project."""
-    row = await rows.by_id(db, volumes.TABLE, work["parameters"]["volume_id"])
-    if row is not None and work["parameters"].get("snapshot_id") is None:
-        pin = f"backup-{work['subject_id']}"
-        await queue.add_followup(db, service, work, "volume.unpin", row["engine_id"], pin=pin)
-    await backups.move(db, service, work["subject_id"], BackupEvent.NOT_CREATED, fail_reason=reason)
-    await _release(db, service, work)
-    await messages.create_for_job(db, service, work, f"create backup:{reason}")
+    row = await rows.by_id(db, volumes.TABLE, job_row["parameters"]["volume_id"])
+    if row is not None and job_row["parameters"].get("snapshot_id") is None:
+        pin = f"backup-{job_row['subject_id']}"
+        await queue.add_followup(db, service, job_row, "volume.unpin", row["engine_id"], pin=pin)
+    await backups.move(db, service, job_row["subject_id"], BackupEvent.NOT_CREATED, fail_reason=reason)
+    await _release(db, service, job_row)
+    await messages.create_for_job(db, service, job_row, f"create backup:{reason}")
 
 
-async def restore(service: Service, work: Row) -> Finish:
+async def restore(service: Service, job_row: Row) -> Finish:
     """Restore a backup to a volume, verifying every chunk."""
-    parameters = work["parameters"]
+    parameters = job_row["parameters"]
     async with service.database.read() as db:
-        row = await backups.get(db, work["subject_id"])
+        row = await backups.get(db, job_row["subject_id"])
         volume = await volumes.get(db, parameters["volume_id"])
-        kind = await rows.by_id(db, TYPES, volume["volume_type_id"])
+        type_row = await rows.by_id(db, TYPES, volume["volume_type_id"])
     contents = await _load_manifest(service, row)
     if contents.size > volume["size"] * GIB:
         raise Refused("TooLarge", "the backup is larger than the volume")
     if parameters["fresh"]:
-        await create_empty(service, volume, kind or {"extra_specs": {}})
+        await create_empty(service, volume, type_row or {"extra_specs": {}})
     else:
         await references.check_unread(service, volume["engine_id"])
         with suppress(Conflict):  # An earlier attempt already created the pin.
-            await service.volumes.snapshot(volume["engine_id"], _rollback_pin(work))
-    restore_writer = _writer(work)
+            await service.volumes.snapshot(volume["engine_id"], _rollback_pin(job_row))
+    restore_owner = _writer(job_row)
     try:
         writer = await last_writer(
-            service.volumes, volume["engine_id"], parameters.get("owner"), restore_writer
+            service.volumes, volume["engine_id"], parameters.get("owner"), restore_owner
         )
-        disk = await service.volumes.attach(volume["engine_id"], restore_writer, writer)
+        disk = await service.volumes.attach(volume["engine_id"], restore_owner, writer)
         try:
             await write_chunks(service, row, contents, disk, fresh=parameters["fresh"])
         finally:
@@ -210,36 +210,36 @@ async def restore(service: Service, work: Row) -> Finish:
 
     async def finish(db: Connection) -> None:
         await backups.move(db, service, row["id"], BackupEvent.RESTORED)
-        about = contents.about
+        attributes = contents.about
         await volumes.move(
             db,
             service,
             volume["id"],
             VolumeEvent.CREATED if parameters["fresh"] else VolumeEvent.RESTORED,
-            bootable=about.bootable,
-            metadata=about.metadata,
-            image_metadata=about.image_metadata,
+            bootable=attributes.bootable,
+            metadata=attributes.metadata,
+            image_metadata=attributes.image_metadata,
         )
         if not parameters["fresh"]:
             engine_id = volume["engine_id"]
             await queue.add_followup(
-                db, service, work, "volume.unpin", engine_id, pin=_rollback_pin(work)
+                db, service, job_row, "volume.unpin", engine_id, pin=_rollback_pin(job_row)
             )
         await references.queue_cleanup(
-            db, service, work, volume["engine_id"]
+            db, service, job_row, volume["engine_id"]
         )  # The volume may have been force-deleted meanwhile.
 
     return finish
 
 
-def _rollback_pin(work: Row) -> str:
+def _rollback_pin(job_row: Row) -> str:
     """Return the name of the pin that preserves the volume's state before a restore."""
-    return f"restore-{work['id']}"
+    return f"restore-{job_row['id']}"
 
 
-def _writer(work: Row) -> str:
+def _writer(job_row: Row) -> str:
     """Return the writer name under which a restore attaches the volume."""
-    return f"restore {work['id']}"
+    return f"restore {job_row['id']}"
 
 
 async def write_chunks(
@@ -248,65 +248,65 @@ async def write_chunks(
     """Write a backup's chunks to a disk. Ranges that the backup omits become zeros."""
     if not fresh:
         end = 0
-        for at in sorted(contents.chunks):
-            if at * CHUNK_BYTES > end:
-                await disk.zero(end, at * CHUNK_BYTES - end)
-            end = at * CHUNK_BYTES + contents.chunks[at].length
+        for index in sorted(contents.chunks):
+            if index * CHUNK_BYTES > end:
+                await disk.zero(end, index * CHUNK_BYTES - end)
+            end = index * CHUNK_BYTES + contents.chunks[index].length
         if end < disk.size:
             await disk.zero(end, disk.size - end)
-    for at, chunk in sorted(contents.chunks.items()):
+    for index, chunk in sorted(contents.chunks.items()):
         data = await service.chunks.get(row["container"], chunk.name)
-        await disk.write(at * CHUNK_BYTES, manifest.check(data, chunk))
+        await disk.write(index * CHUNK_BYTES, manifest.check(data, chunk))
     await disk.flush()
 
 
-async def on_restore_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_restore_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Release the backup and mark the volume as failed.
 
     An existing volume is first reverted to its previous contents.
     """
-    parameters = work["parameters"]
-    await backups.move(db, service, work["subject_id"], BackupEvent.RESTORED)
+    parameters = job_row["parameters"]
+    await backups.move(db, service, job_row["subject_id"], BackupEvent.RESTORED)
     if parameters["fresh"]:
         await volumes.move(db, service, parameters["volume_id"], VolumeEvent.NOT_CREATED)
         # The volume may have been force-deleted before its data was created.
-        await references.queue_cleanup(db, service, work, parameters["volume_id"])
+        await references.queue_cleanup(db, service, job_row, parameters["volume_id"])
     elif volume := await rows.by_id(db, volumes.TABLE, parameters["volume_id"]):
-        back = {"engine_id": volume["engine_id"], "pin": _rollback_pin(work), "own": _writer(work)}
+        rollback = {"engine_id": volume["engine_id"], "pin": _rollback_pin(job_row), "own": _writer(job_row)}
         await queue.add_followup(
             db,
             service,
-            work,
+            job_row,
             "volume.put_back",
             volume["id"],
             owner=parameters.get("owner"),
-            **back,
+            **rollback,
         )
-    await messages.create_for_job(db, service, work, f"restore backup:{reason}")
+    await messages.create_for_job(db, service, job_row, f"restore backup:{reason}")
 
 
-async def roll_back_restore(service: Service, work: Row) -> Finish:
+async def roll_back_restore(service: Service, job_row: Row) -> Finish:
     """Undo the writes of a failed restore, and fence any attempt that still runs."""
-    parameters = work["parameters"]
-    engine_id, pin, restore_writer = parameters["engine_id"], parameters["pin"], parameters["own"]
+    parameters = job_row["parameters"]
+    engine_id, pin, restore_owner = parameters["engine_id"], parameters["pin"], parameters["own"]
     # The restore never started, or another writer has the volume.
     with suppress(NotFound, WriterChanged):
-        writer = await last_writer(service.volumes, engine_id, parameters["owner"], restore_writer)
-        await service.volumes.revert(engine_id, pin, writer, restore_writer)
+        writer = await last_writer(service.volumes, engine_id, parameters["owner"], restore_owner)
+        await service.volumes.revert(engine_id, pin, writer, restore_owner)
 
     async def finish(db: Connection) -> None:
-        await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_RESTORED)
-        await queue.add_followup(db, service, work, "volume.unpin", engine_id, pin=pin)
+        await volumes.move(db, service, job_row["subject_id"], VolumeEvent.NOT_RESTORED)
+        await queue.add_followup(db, service, job_row, "volume.unpin", engine_id, pin=pin)
 
     return finish
 
 
-async def delete(service: Service, work: Row) -> Finish:
+async def delete(service: Service, job_row: Row) -> Finish:
     """Delete a backup and the objects under its prefix."""
-    making = {"backup.create": on_create_failure, "backup.restore": on_restore_failure}
-    await queue.stop(service, work["subject_id"], making)
+    on_failure_by_kind = {"backup.create": on_create_failure, "backup.restore": on_restore_failure}
+    await queue.stop(service, job_row["subject_id"], on_failure_by_kind)
     async with service.database.read() as db:
-        row = await backups.get(db, work["subject_id"])
+        row = await backups.get(db, job_row["subject_id"])
         shared = await backups.shares_objects(db, row)
     if row["status"] != "deleting":  # An administrator has reset the status.
         return no_op
@@ -332,10 +332,10 @@ async def _remove_objects(service: Service, row: Row) -> None:
             await service.chunks.delete(row["container"], name)
 
 
-async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the backup deletion as failed and notify the project."""
-    await backups.move(db, service, work["subject_id"], BackupEvent.NOT_DELETED, fail_reason=reason)
-    await messages.create_for_job(db, service, work, f"delete backup:{reason}")
+    await backups.move(db, service, job_row["subject_id"], BackupEvent.NOT_DELETED, fail_reason=reason)
+    await messages.create_for_job(db, service, job_row, f"delete backup:{reason}")
 
 
 HANDLERS = {

@@ -13,9 +13,9 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 
-async def delete(service: Service, work: Row) -> Finish:
+async def delete(service: Service, job_row: Row) -> Finish:
     """Delete the member volumes that are marked for deletion, and then the group."""
-    group_id = work["subject_id"]
+    group_id = job_row["subject_id"]
     async with service.database.read() as db:
         members = [row for row in await groups.get_volumes(db, group_id) if is_deleting(row)]
     for row in members:
@@ -36,21 +36,21 @@ def is_deleting(row: Row) -> bool:
     return bool(row["status"] == "deleting")
 
 
-async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the group, and any volumes that were being deleted, as failed."""
-    await groups.change(db, service, work["subject_id"], status="error")
-    for row in await groups.get_volumes(db, work["subject_id"]):
+    await groups.change(db, service, job_row["subject_id"], status="error")
+    for row in await groups.get_volumes(db, job_row["subject_id"]):
         await volumes.move(db, service, row["id"], VolumeEvent.NOT_DELETED)
-    await messages.create_for_job(db, service, work, f"group:{reason}")
+    await messages.create_for_job(db, service, job_row, f"group:{reason}")
 
 
-async def await_volumes(service: Service, work: Row) -> Finish:
+async def await_volumes(service: Service, job_row: Row) -> Finish:
     """Mark a copied group as available once its volumes are.
 
     Raises:
         Unavailable: Some volumes are still being created.
     """
-    group_id = work["subject_id"]
+    group_id = job_row["subject_id"]
     async with service.database.read() as db:
         statuses = {row["status"] for row in await groups.get_volumes(db, group_id)}
     if "creating" in statuses:
@@ -63,49 +63,49 @@ async def await_volumes(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def snapshot(service: Service, work: Row) -> Finish:
+async def snapshot(service: Service, job_row: Row) -> Finish:
     """Pin every volume of a group while client writes to all of them are paused."""
     async with service.database.read() as db:
-        pins = await groups.get_snapshots(db, work["subject_id"])
-    for pin in pins:
-        for earlier in range(1, work["attempts"]):
-            await service.volumes.drop_snapshot(pin["engine_id"], _attempt_pin(pin, earlier))
-    pin_names = {pin["id"]: _attempt_pin(pin, work["attempts"]) for pin in pins}
+        snapshot_rows = await groups.get_snapshots(db, job_row["subject_id"])
+    for snapshot_row in snapshot_rows:
+        for attempt in range(1, job_row["attempts"]):
+            await service.volumes.drop_snapshot(snapshot_row["engine_id"], _attempt_pin(snapshot_row, attempt))
+    pin_names = {snapshot_row["id"]: _attempt_pin(snapshot_row, job_row["attempts"]) for snapshot_row in snapshot_rows}
     await export_placement.snapshot_together(
-        service, [(pin["engine_id"], pin_names[pin["id"]]) for pin in pins]
+        service, [(snapshot_row["engine_id"], pin_names[snapshot_row["id"]]) for snapshot_row in snapshot_rows]
     )
 
     async def finish(db: Connection) -> None:
-        await _set(db, service, work["subject_id"], "available")
-        for pin in pins:
+        await _set(db, service, job_row["subject_id"], "available")
+        for snapshot_row in snapshot_rows:
             await snapshots.move(
                 db,
                 service,
-                pin["id"],
+                snapshot_row["id"],
                 SnapshotEvent.CREATED,
                 progress="100%",
-                engine_snapshot_id=pin_names[pin["id"]],
+                engine_snapshot_id=pin_names[snapshot_row["id"]],
             )
 
     return finish
 
 
-def _attempt_pin(pin: Row, attempt: int) -> str:
+def _attempt_pin(snapshot_row: Row, attempt: int) -> str:
     """Return a per-attempt pin name, so that a late attempt cannot replace the pin."""
-    return f"{pin['id']}-{attempt}"
+    return f"{snapshot_row['id']}-{attempt}"
 
 
-async def _all_pins(service: Service, pin: Row) -> list[str]:
+async def _all_pins(service: Service, snapshot_row: Row) -> list[str]:
     """Return a snapshot's pin and any pins left by failed attempts."""
     try:
-        info = await service.volumes.describe(pin["engine_id"])
+        info = await service.volumes.describe(snapshot_row["engine_id"])
     except NotFound:
         return []
-    current_pin, tried = pin["engine_snapshot_id"], f"{pin['id']}-"
+    current_pin, attempt_prefix = snapshot_row["engine_snapshot_id"], f"{snapshot_row['id']}-"
     return [
         library_pin.id
         for library_pin in info.snapshots
-        if library_pin.id == current_pin or library_pin.id.startswith(tried)
+        if library_pin.id == current_pin or library_pin.id.startswith(attempt_prefix)
     ]
 
 
@@ -114,36 +114,36 @@ async def _set(db: Connection, service: Service, group_snapshot_id: str, status:
     await rows.update(db, groups.SNAPSHOTS, group_snapshot_id, changes)
 
 
-async def on_snapshot_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_snapshot_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the group snapshot and all its volume snapshots as failed."""
-    await _set(db, service, work["subject_id"], "error")
-    for pin in await groups.get_snapshots(db, work["subject_id"]):
-        await snapshots.move(db, service, pin["id"], SnapshotEvent.NOT_CREATED)
-    await messages.create_for_job(db, service, work, f"group snapshot:{reason}")
+    await _set(db, service, job_row["subject_id"], "error")
+    for snapshot_row in await groups.get_snapshots(db, job_row["subject_id"]):
+        await snapshots.move(db, service, snapshot_row["id"], SnapshotEvent.NOT_CREATED)
+    await messages.create_for_job(db, service, job_row, f"group snapshot:{reason}")
 
 
-async def on_drop_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_drop_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the group snapshot and its remaining snapshots as `error_deleting`."""
-    await _set(db, service, work["subject_id"], "error_deleting")
-    for pin in await groups.get_snapshots(db, work["subject_id"]):
-        await snapshots.move(db, service, pin["id"], SnapshotEvent.NOT_DELETED)
-    await messages.create_for_job(db, service, work, f"group snapshot:{reason}")
+    await _set(db, service, job_row["subject_id"], "error_deleting")
+    for snapshot_row in await groups.get_snapshots(db, job_row["subject_id"]):
+        await snapshots.move(db, service, snapshot_row["id"], SnapshotEvent.NOT_DELETED)
+    await messages.create_for_job(db, service, job_row, f"group snapshot:{reason}")
 
 
-async def drop_snapshot(service: Service, work: Row) -> Finish:
+async def drop_snapshot(service: Service, job_row: Row) -> Finish:
     """Delete a group snapshot and drop all its pins."""
-    group_snapshot_id = work["subject_id"]
+    group_snapshot_id = job_row["subject_id"]
     async with service.database.read() as db:
-        pins = await groups.get_snapshots(db, group_snapshot_id)
-    for pin in pins:
-        for position in await _all_pins(service, pin):
-            await references.remove_pin(service, pin["engine_id"], position)
+        snapshot_rows = await groups.get_snapshots(db, group_snapshot_id)
+    for snapshot_row in snapshot_rows:
+        for pin_name in await _all_pins(service, snapshot_row):
+            await references.remove_pin(service, snapshot_row["engine_id"], pin_name)
 
     async def finish(db: Connection) -> None:
-        for pin in pins:
-            await snapshots.remove(db, pin)
+        for snapshot_row in snapshot_rows:
+            await snapshots.remove(db, snapshot_row)
         await rows.delete(db, groups.SNAPSHOTS, groups.SNAPSHOTS.c.id == group_snapshot_id)
-        await references.queue_cleanup(db, service, work, *(pin["engine_id"] for pin in pins))
+        await references.queue_cleanup(db, service, job_row, *(snapshot_row["engine_id"] for snapshot_row in snapshot_rows))
 
     return finish
 

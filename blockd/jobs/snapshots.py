@@ -15,10 +15,10 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 
-async def create(service: Service, work: Row) -> Finish:
+async def create(service: Service, job_row: Row) -> Finish:
     """Pin the volume for a snapshot, first flushing the writes of attached clients."""
     async with service.database.read() as db:
-        row = await snapshots.get(db, work["subject_id"])
+        row = await snapshots.get(db, job_row["subject_id"])
     await export_placement.flush(service, row["engine_id"])
     with suppress(Conflict):  # An earlier attempt already created the pin.
         await service.volumes.snapshot(row["engine_id"], row["engine_snapshot_id"])
@@ -29,32 +29,32 @@ async def create(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def on_create_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_create_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the snapshot as failed and notify the project."""
-    await snapshots.move(db, service, work["subject_id"], SnapshotEvent.NOT_CREATED)
-    await messages.create_for_job(db, service, work, f"create snapshot:{reason}")
+    await snapshots.move(db, service, job_row["subject_id"], SnapshotEvent.NOT_CREATED)
+    await messages.create_for_job(db, service, job_row, f"create snapshot:{reason}")
 
 
-async def delete(service: Service, work: Row) -> Finish:
+async def delete(service: Service, job_row: Row) -> Finish:
     """Delete a snapshot. Its clones keep the data that they need."""
-    await queue.stop(service, work["subject_id"], {"snapshot.create": None})
+    await queue.stop(service, job_row["subject_id"], {"snapshot.create": None})
     async with service.database.read() as db:
-        row = await snapshots.get(db, work["subject_id"])
+        row = await snapshots.get(db, job_row["subject_id"])
     if row["status"] != "deleting":  # An administrator has reset the status.
         return no_op
     await references.remove_pin(service, row["engine_id"], row["engine_snapshot_id"])
 
     async def finish(db: Connection) -> None:
         await snapshots.remove(db, row)
-        await references.queue_cleanup(db, service, work, row["engine_id"])
+        await references.queue_cleanup(db, service, job_row, row["engine_id"])
 
     return finish
 
 
-async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the snapshot deletion as failed and notify the project."""
-    await snapshots.move(db, service, work["subject_id"], SnapshotEvent.NOT_DELETED)
-    await messages.create_for_job(db, service, work, f"delete snapshot:{reason}")
+    await snapshots.move(db, service, job_row["subject_id"], SnapshotEvent.NOT_DELETED)
+    await messages.create_for_job(db, service, job_row, f"delete snapshot:{reason}")
 
 
 HANDLERS = {

@@ -31,20 +31,20 @@ KIND = "volume.upload"
 READERS = (queue.CREATE, queue.COPY, "volume.reimage")  # Job kinds that read images.
 
 
-async def upload(service: Service, work: Row) -> Finish:
+async def upload(service: Service, job_row: Row) -> Finish:
     """Pin the volume, fill the image from the pin, and then drop the pin."""
     async with service.database.read() as db:
-        row = await volumes.get(db, work["subject_id"])
-    pin = pin_of(work)
-    status = await _status(service, work)
+        row = await volumes.get(db, job_row["subject_id"])
+    pin = pin_of(job_row)
+    status = await _status(service, job_row)
     if status == "queued":
         await export_placement.flush(service, row["engine_id"])
         with suppress(Conflict):  # An earlier attempt already created the pin.
             await service.volumes.snapshot(row["engine_id"], pin)
         async with service.database.write() as db:
             location = Location(row["engine_id"], pin)
-            await service.images.fill(db, work["parameters"]["image_id"], location)
-        status = await _status(service, work)
+            await service.images.fill(db, job_row["parameters"]["image_id"], location)
+        status = await _status(service, job_row)
     if status in {"queued", "importing"}:
         raise Unavailable("NotYet", "the image upload is in progress")
     if status != "active":
@@ -57,17 +57,17 @@ async def upload(service: Service, work: Row) -> Finish:
     return finish
 
 
-def pin_of(work: Row) -> str:
+def pin_of(job_row: Row) -> str:
     """Return the name of the pin from which the image is created."""
-    return f"upload-{work['parameters']['image_id']}"
+    return f"upload-{job_row['parameters']['image_id']}"
 
 
-async def _status(service: Service, work: Row) -> str:
+async def _status(service: Service, job_row: Row) -> str:
     """Return the status of the image, or raise NotFound if it was deleted."""
     service_context = RequestContext(service.policy, SERVICE)
     async with service.database.read() as db:
         return (
-            await service.images.image(db, service_context, work["parameters"]["image_id"])
+            await service.images.image(db, service_context, job_row["parameters"]["image_id"])
         ).status
 
 
@@ -84,29 +84,29 @@ async def image_changed(service: Service, db: Connection, image_ids: Sequence[st
 async def check_image_unread(db: Connection, image_ids: Sequence[str]) -> None:
     """Raise a 409 Fault if a volume is being created from any of these images."""
     table = queue.TABLE
-    making = sa.select(table.c.parameters).where(table.c.kind.in_(READERS))
-    for row in await rows.fetch_all(db, making):
+    query = sa.select(table.c.parameters).where(table.c.kind.in_(READERS))
+    for row in await rows.fetch_all(db, query):
         if row["parameters"].get("image_id") in image_ids:
             raise conflict("A volume is still being created from the image.")
 
 
-async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Restore the volume's status and delete the incomplete image."""
-    await volumes.move(db, service, work["subject_id"], VolumeEvent.UPLOADED)
-    await service.images.delete_if_incomplete(db, work["parameters"]["image_id"])
-    row = await rows.by_id(db, volumes.TABLE, work["subject_id"])
+    await volumes.move(db, service, job_row["subject_id"], VolumeEvent.UPLOADED)
+    await service.images.delete_if_incomplete(db, job_row["parameters"]["image_id"])
+    row = await rows.by_id(db, volumes.TABLE, job_row["subject_id"])
     if row is not None:
         await queue.add_followup(
-            db, service, work, "volume.unpin", row["engine_id"], pin=pin_of(work)
+            db, service, job_row, "volume.unpin", row["engine_id"], pin=pin_of(job_row)
         )
-    await messages.create_for_job(db, service, work, f"copy volume to image:{reason}")
+    await messages.create_for_job(db, service, job_row, f"copy volume to image:{reason}")
 
 
-async def remove_image(service: Service, work: Row) -> Finish:
+async def remove_image(service: Service, job_row: Row) -> Finish:
     """Delete an incomplete image. Only earlier versions of Ringstack queue this job."""
 
     async def finish(db: Connection) -> None:
-        await service.images.delete(db, work["subject_id"])
+        await service.images.delete(db, job_row["subject_id"])
 
     return finish
 

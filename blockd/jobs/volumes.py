@@ -33,27 +33,27 @@ CANCELLED_BY_DELETE: Mapping[str, queue.OnFailure | None] = {
 }
 
 
-async def _rows(service: Service, work: Row) -> tuple[Row, Row]:
+async def _rows(service: Service, job_row: Row) -> tuple[Row, Row]:
     """Return the rows of the job's volume and of its type."""
     async with service.database.read() as db:
-        row = await volumes.get(db, work["subject_id"])
-        kind = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
-    return row, kind or {"extra_specs": {}}
+        row = await volumes.get(db, job_row["subject_id"])
+        type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
+    return row, type_row or {"extra_specs": {}}
 
 
-async def create_empty(service: Service, row: Row, kind: Row) -> None:
+async def create_empty(service: Service, row: Row, type_row: Row) -> None:
     """Create an empty library volume for a volume row."""
     await service.volumes.create(
         row["engine_id"],
         row["size"] * GIB,
-        policy=volume_types.policy_of(kind),
+        policy=volume_types.policy_of(type_row),
         encrypted=row["encrypted"],
-        retention_s=volume_types.retention_s(kind),
+        retention_s=volume_types.retention_s(type_row),
     )
 
 
 async def create_from_pin(
-    service: Service, row: Row, kind: Row, source_id: str, snapshot_id: str, *, of: str = ""
+    service: Service, row: Row, type_row: Row, source_id: str, snapshot_id: str, *, of: str = ""
 ) -> None:
     """Create a library volume from a pin of another volume.
 
@@ -67,31 +67,31 @@ async def create_from_pin(
             source_id,
             snapshot_id,
             size=row["size"] * GIB,
-            policy=volume_types.policy_of(kind),
+            policy=volume_types.policy_of(type_row),
             of=of,
         )
         return
-    await create_empty(service, row, kind)
+    await create_empty(service, row, type_row)
     await copy(service.volumes, source_id, snapshot_id, row["engine_id"], of=of)
 
 
-async def create(service: Service, work: Row) -> Finish:
+async def create(service: Service, job_row: Row) -> Finish:
     """Create the library volume for a new volume row."""
-    row, kind = await _rows(service, work)
-    parameters = work["parameters"]
+    row, type_row = await _rows(service, job_row)
+    parameters = job_row["parameters"]
     if parameters["source"] == "snapshot":
         await create_from_pin(
-            service, row, kind, parameters["engine_id"], parameters["engine_snapshot_id"]
+            service, row, type_row, parameters["engine_id"], parameters["engine_snapshot_id"]
         )
     elif parameters["source"] == "volume":
-        await _from_volume(service, row, kind, parameters)
+        await _from_volume(service, row, type_row, parameters)
     elif parameters["source"] == "image":
         location = await service.images.location(parameters["image_id"])
         await create_from_pin(
-            service, row, kind, location.volume_id, location.snapshot_id, of=IMAGES
+            service, row, type_row, location.volume_id, location.snapshot_id, of=IMAGES
         )
     else:
-        await create_empty(service, row, kind)
+        await create_empty(service, row, type_row)
         if "filesystem" in parameters:
             filesystem = Filesystem(**parameters["filesystem"])
             await format_volume(service.volumes, row["engine_id"], row["size"] * GIB, filesystem)
@@ -102,7 +102,7 @@ async def create(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def _from_volume(service: Service, row: Row, kind: Row, parameters: Row) -> None:
+async def _from_volume(service: Service, row: Row, type_row: Row, parameters: Row) -> None:
     """Copy a volume through an internal pin of its current or a past state."""
     pin = copy_pin(row["id"])
     await export_placement.flush(service, parameters["engine_id"])
@@ -110,7 +110,7 @@ async def _from_volume(service: Service, row: Row, kind: Row, parameters: Row) -
         await service.volumes.snapshot(
             parameters["engine_id"], pin, time_us=parameters.get("time_us")
         )
-    await create_from_pin(service, row, kind, parameters["engine_id"], pin)
+    await create_from_pin(service, row, type_row, parameters["engine_id"], pin)
     await service.volumes.drop_snapshot(parameters["engine_id"], pin)
 
 
@@ -119,32 +119,32 @@ def copy_pin(volume_id: str) -> str:
     return f"copy-{volume_id}"
 
 
-async def on_create_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_create_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the volume as failed and report the reason to its project."""
-    await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_CREATED)
-    parameters = work["parameters"]
+    await volumes.move(db, service, job_row["subject_id"], VolumeEvent.NOT_CREATED)
+    parameters = job_row["parameters"]
     if parameters.get("source") == "volume":
-        pin = copy_pin(work["subject_id"])
+        pin = copy_pin(job_row["subject_id"])
         await queue.add_followup(
-            db, service, work, "volume.unpin", parameters["engine_id"], pin=pin
+            db, service, job_row, "volume.unpin", parameters["engine_id"], pin=pin
         )
     await messages.create_for_job(
-        db, service, work, f"create volume:{reason}", event=work["parameters"].get("event")
+        db, service, job_row, f"create volume:{reason}", event=job_row["parameters"].get("event")
     )
 
 
-async def reject_unplaced(service: Service, work: Row) -> Finish:
+async def reject_unplaced(service: Service, job_row: Row) -> Finish:
     """Fail immediately for a volume that no backend can hold."""
     del service
-    raise Refused("NoBackend", str(work["parameters"]["reason"]))
+    raise Refused("NoBackend", str(job_row["parameters"]["reason"]))
 
 
-async def delete(service: Service, work: Row) -> Finish:
+async def delete(service: Service, job_row: Row) -> Finish:
     """Delete a volume, its snapshots and their data in the volume library."""
-    await queue.stop(service, work["subject_id"], CANCELLED_BY_DELETE)
+    await queue.stop(service, job_row["subject_id"], CANCELLED_BY_DELETE)
     async with service.database.read() as db:
-        row = await volumes.get(db, work["subject_id"])
-        pins = await volumes.get_snapshots(db, row["id"])
+        row = await volumes.get(db, job_row["subject_id"])
+        snapshot_rows = await volumes.get_snapshots(db, row["id"])
         attached = await volumes.get_attachments(db, row["id"])
         source = await rows.by_id(db, volumes.TABLE, row["source_volid"] or "")
     if row["status"] != "deleting":  # An administrator has reset the status.
@@ -153,41 +153,41 @@ async def delete(service: Service, work: Row) -> Finish:
         await references.remove_pin(service, source["engine_id"], copy_pin(row["id"]))
     for attachment_row in attached:  # Attachments remain only after a forced delete.
         await export_placement.close_export(service, attachment_row)
-    for engine_id in {row["engine_id"], *(pin["engine_id"] for pin in pins)}:
+    for engine_id in {row["engine_id"], *(snapshot_row["engine_id"] for snapshot_row in snapshot_rows)}:
         await references.remove(service, engine_id, of=row["id"])
 
     async def finish(db: Connection) -> None:
         await volumes.remove(db, row)
         if source is not None:
-            await references.queue_cleanup(db, service, work, source["engine_id"])
+            await references.queue_cleanup(db, service, job_row, source["engine_id"])
 
     return finish
 
 
-async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the volume deletion as failed and notify the project."""
-    await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_DELETED)
-    await messages.create_for_job(db, service, work, f"delete volume:{reason}")
+    await volumes.move(db, service, job_row["subject_id"], VolumeEvent.NOT_DELETED)
+    await messages.create_for_job(db, service, job_row, f"delete volume:{reason}")
 
 
-async def retry_delete_with_server(service: Service, work: Row) -> Finish:
+async def retry_delete_with_server(service: Service, job_row: Row) -> Finish:
     """Retry deleting a volume that was busy when its server was deleted.
 
     The references to the volume are checked again.
     """
-    identity = on_behalf(work["project_id"], work["user_id"])
-    context = RequestContext(service.policy, identity, request_id=work["request_id"])
+    identity = on_behalf(job_row["project_id"], job_row["user_id"])
+    context = RequestContext(service.policy, identity, request_id=job_row["request_id"])
 
     async def finish(db: Connection) -> None:
-        await delete_volume.delete_if_unreferenced(db, service, context, work["subject_id"])
+        await delete_volume.delete_if_unreferenced(db, service, context, job_row["subject_id"])
 
     return finish
 
 
-async def extend(service: Service, work: Row) -> Finish:
+async def extend(service: Service, job_row: Row) -> Finish:
     """Extend a volume, through its exports if it is attached."""
-    row, _ = await _rows(service, work)
-    size = int(work["parameters"]["size"])
+    row, _ = await _rows(service, job_row)
+    size = int(job_row["parameters"]["size"])
     await references.check_unread(
         service, row["engine_id"]
     )  # A pending copy must get the size that it was accepted with.
@@ -202,102 +202,102 @@ async def extend(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def _set_error_status(db: Connection, service: Service, work: Row, mark: VolumeEvent) -> None:
-    """Set the error status `mark` on a volume, unless the job is `unmarked`.
+async def _set_error_status(db: Connection, service: Service, job_row: Row, error_event: VolumeEvent) -> None:
+    """Set the error status `error_event` on a volume, unless the job is `unmarked`.
 
     Clients detect a failure from the status. A requesting service does not need the error status,
     which only an administrator could clear.
     """
-    event = VolumeEvent.UNCHANGED if work["parameters"].get("unmarked") else mark
-    await volumes.move(db, service, work["subject_id"], event)
+    event = VolumeEvent.UNCHANGED if job_row["parameters"].get("unmarked") else error_event
+    await volumes.move(db, service, job_row["subject_id"], event)
 
 
-async def on_extend_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_extend_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the extend as failed and notify the project. The data is intact."""
-    await _set_error_status(db, service, work, VolumeEvent.NOT_EXTENDED)
-    await messages.create_for_job(db, service, work, f"extend volume:{reason}")
+    await _set_error_status(db, service, job_row, VolumeEvent.NOT_EXTENDED)
+    await messages.create_for_job(db, service, job_row, f"extend volume:{reason}")
 
 
-async def revert(service: Service, work: Row) -> Finish:
+async def revert(service: Service, job_row: Row) -> Finish:
     """Revert a volume to its latest snapshot."""
-    row, _ = await _rows(service, work)
-    pin, revert_writer = work["parameters"], f"revert {work['id']}"
+    row, _ = await _rows(service, job_row)
+    parameters, revert_owner = job_row["parameters"], f"revert {job_row['id']}"
     await references.check_unread(service, row["engine_id"])
-    writer = await last_writer(service.volumes, row["engine_id"], pin.get("owner"), revert_writer)
-    await service.volumes.revert(row["engine_id"], pin["engine_snapshot_id"], writer, revert_writer)
+    writer = await last_writer(service.volumes, row["engine_id"], parameters.get("owner"), revert_owner)
+    await service.volumes.revert(row["engine_id"], parameters["engine_snapshot_id"], writer, revert_owner)
 
     async def finish(db: Connection) -> None:
         await volumes.move(db, service, row["id"], VolumeEvent.REVERTED)
-        await snapshots.move(db, service, pin["snapshot_id"], SnapshotEvent.REVERTED)
+        await snapshots.move(db, service, parameters["snapshot_id"], SnapshotEvent.REVERTED)
 
     return finish
 
 
-async def on_revert_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_revert_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the volume as failed and make its snapshot available again."""
-    await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_REVERTED)
-    pin = work["parameters"]["snapshot_id"]
-    await snapshots.move(db, service, pin, SnapshotEvent.REVERTED)
-    await messages.create_for_job(db, service, work, f"revert to snapshot:{reason}")
+    await volumes.move(db, service, job_row["subject_id"], VolumeEvent.NOT_REVERTED)
+    snapshot_id = job_row["parameters"]["snapshot_id"]
+    await snapshots.move(db, service, snapshot_id, SnapshotEvent.REVERTED)
+    await messages.create_for_job(db, service, job_row, f"revert to snapshot:{reason}")
 
 
-async def reimage(service: Service, work: Row) -> Finish:
+async def reimage(service: Service, job_row: Row) -> Finish:
     """Replace a volume's library volume with a new one created from an image."""
-    row, kind = await _rows(service, work)
-    parameters = work["parameters"]
+    row, type_row = await _rows(service, job_row)
+    parameters = job_row["parameters"]
     location = await service.images.location(parameters["image_id"])
-    fresh = {**row, "engine_id": parameters["engine_id"]}
-    await create_from_pin(service, fresh, kind, location.volume_id, location.snapshot_id, of=IMAGES)
+    replacement = {**row, "engine_id": parameters["engine_id"]}
+    await create_from_pin(service, replacement, type_row, location.volume_id, location.snapshot_id, of=IMAGES)
 
     async def finish(db: Connection) -> None:
-        about = {"bootable": True, "image_metadata": parameters["image_metadata"]}
+        changes = {"bootable": True, "image_metadata": parameters["image_metadata"]}
         replaced = await volumes.move(
             db,
             service,
             row["id"],
             VolumeEvent.REIMAGED,
             engine_id=parameters["engine_id"],
-            **about,
+            **changes,
         )
-        left = row["engine_id"] if replaced else parameters["engine_id"]
-        await queue.add_followup(db, service, work, "volume.tidy", left)
+        unused_engine_id = row["engine_id"] if replaced else parameters["engine_id"]
+        await queue.add_followup(db, service, job_row, "volume.tidy", unused_engine_id)
 
     return finish
 
 
-async def on_reimage_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_reimage_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the reimage as failed and delete the replacement. The old data is intact."""
-    await _set_error_status(db, service, work, VolumeEvent.NOT_REIMAGED)
-    await queue.add_followup(db, service, work, "volume.tidy", work["parameters"]["engine_id"])
-    await messages.create_for_job(db, service, work, f"reimage volume:{reason}")
+    await _set_error_status(db, service, job_row, VolumeEvent.NOT_REIMAGED)
+    await queue.add_followup(db, service, job_row, "volume.tidy", job_row["parameters"]["engine_id"])
+    await messages.create_for_job(db, service, job_row, f"reimage volume:{reason}")
 
 
-async def purge_library_volume(service: Service, work: Row) -> Finish:
+async def purge_library_volume(service: Service, job_row: Row) -> Finish:
     """Delete a replaced or never-used library volume if it is unreferenced now."""
-    await references.remove(service, work["subject_id"])
+    await references.remove(service, job_row["subject_id"])
     return no_op
 
 
-async def unpin(service: Service, work: Row) -> Finish:
+async def unpin(service: Service, job_row: Row) -> Finish:
     """Drop an internal pin that is no longer needed, such as after a failed job."""
-    engine_id = work["subject_id"]
-    await references.remove_pin(service, engine_id, work["parameters"]["pin"])
+    engine_id = job_row["subject_id"]
+    await references.remove_pin(service, engine_id, job_row["parameters"]["pin"])
 
     async def finish(db: Connection) -> None:
-        await references.queue_cleanup(db, service, work, engine_id)
+        await references.queue_cleanup(db, service, job_row, engine_id)
 
     return finish
 
 
-async def reset_abandoned_status(service: Service, work: Row) -> Finish:
+async def reset_abandoned_status(service: Service, job_row: Row) -> Finish:
     """Reset a volume's status after a client abandoned an attach or detach.
 
     The new status is derived from the volume's attachments.
     """
 
     async def finish(db: Connection) -> None:
-        row = await rows.by_id(db, volumes.TABLE, work["subject_id"])
-        if row is not None and row["status"] == work["parameters"]["status"]:
+        row = await rows.by_id(db, volumes.TABLE, job_row["subject_id"])
+        if row is not None and row["status"] == job_row["parameters"]["status"]:
             await attachments.recompute_status(db, service, row["id"])
 
     return finish

@@ -67,10 +67,10 @@ class Negotiation:
     """
 
     def __init__(
-        self, find: Find, listed: Callable[[], Sequence[Offer]], *, tls: bool, secured: bool = False
+        self, find: Find, list_exports: Callable[[], Sequence[Offer]], *, tls: bool, secured: bool = False
     ) -> None:
         self._find = find
-        self._list_exports = listed
+        self._list_exports = list_exports
         self._tls = tls
         self._secured = secured or not tls
         self._buffer = bytearray()
@@ -212,12 +212,12 @@ class Negotiation:
 
     def _list(self, data: bytes) -> bytes:
         Fields(data).end()
-        rows = bytearray()
+        replies = bytearray()
         for offer in self._list_exports():
             name = offer.name.encode()
             payload = struct.pack(">I", len(name)) + name + offer.description.encode()
-            rows += wire.option_reply(Option.LIST, Reply.SERVER, payload)
-        return bytes(rows) + wire.option_reply(Option.LIST, Reply.ACK)
+            replies += wire.option_reply(Option.LIST, Reply.SERVER, payload)
+        return bytes(replies) + wire.option_reply(Option.LIST, Reply.ACK)
 
     def _starttls(self, data: bytes) -> bytes:
         Fields(data).end()
@@ -268,11 +268,11 @@ class Negotiation:
         names = matching(queries, offer, listing=not setting)
         if setting:
             self._contexts = (offer.name, dict(enumerate(names, 1)))
-        rows = bytearray()
+        replies = bytearray()
         for number, context in enumerate(names, 1):
             payload = struct.pack(">I", number if setting else 0) + context.encode()
-            rows += wire.option_reply(option, Reply.META_CONTEXT, payload)
-        return bytes(rows) + wire.option_reply(option, Reply.ACK)
+            replies += wire.option_reply(option, Reply.META_CONTEXT, payload)
+        return bytes(replies) + wire.option_reply(option, Reply.ACK)
 
 
 def matching(queries: Sequence[str], offer: Offer, *, listing: bool) -> list[str]:
@@ -287,7 +287,7 @@ def matching(queries: Sequence[str], offer: Offer, *, listing: bool) -> list[str
     for context in supported:
         for query in queries:
             exact = query == context
-            leaf = listing and query.endswith(":") and context.startswith(query)
-            if (exact or leaf) and context not in matches:
+            in_namespace = listing and query.endswith(":") and context.startswith(query)
+            if (exact or in_namespace) and context not in matches:
                 matches.append(context)
     return matches

@@ -61,17 +61,17 @@ class PskClient:
         self,
         connection: int,
         hint: bytes | None,
-        name_room: ctypes.Array[ctypes.c_char],
+        identity_buffer: ctypes.Array[ctypes.c_char],
         name_size: int,
-        room: ctypes.Array[ctypes.c_ubyte],
+        key_buffer: ctypes.Array[ctypes.c_ubyte],
         size: int,
     ) -> int:
         del connection, hint
         name = self._identity.encode() + b"\0"
         if len(name) > name_size or len(self._key) > size:
             return 0
-        ctypes.memmove(name_room, name, len(name))
-        ctypes.memmove(room, self._key, len(self._key))
+        ctypes.memmove(identity_buffer, name, len(name))
+        ctypes.memmove(key_buffer, self._key, len(self._key))
         return len(self._key)
 
 
@@ -104,7 +104,7 @@ class Psk:
         library.SSL_CTX_set_psk_server_callback(address, self._callback)
 
     def _provide_key(
-        self, connection: int, identity: bytes | None, room: ctypes.Array[ctypes.c_ubyte], size: int
+        self, connection: int, identity: bytes | None, key_buffer: ctypes.Array[ctypes.c_ubyte], size: int
     ) -> int:
         del connection
         key = b""
@@ -112,7 +112,7 @@ class Psk:
             key = self.find_key((identity or b"").decode())
         if not key or len(key) > size:
             return 0
-        ctypes.memmove(room, key, len(key))
+        ctypes.memmove(key_buffer, key, len(key))
         return len(key)
 
 
@@ -129,14 +129,14 @@ def _library() -> ctypes.CDLL:
     return library
 
 
-def psk_context(psk: Psk, certified: ssl.SSLContext | None = None) -> ssl.SSLContext:
+def psk_context(psk: Psk, certificate_context: ssl.SSLContext | None = None) -> ssl.SSLContext:
     """Return a server TLS context for one connection with a pre-shared key.
 
-    If `certified` is given, that context is used and also offers its certificate.
+    If `certificate_context` is given, that context is used and also offers its certificate.
     """
-    context = certified or ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = certificate_context or ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.set_ciphers(CIPHERS if certified is None else f"{CIPHERS}:ECDHE+AESGCM")
+    context.set_ciphers(CIPHERS if certificate_context is None else f"{CIPHERS}:ECDHE+AESGCM")
     context.num_tickets = 0
     psk.install(context)
     return context

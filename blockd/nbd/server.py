@@ -131,12 +131,12 @@ class NbdServer:
             remove_socket(self.socket(name))
         sessions = self._sessions.get(name, set())
         if sessions:
-            left = self._all_disconnected[name] = asyncio.Event()
+            disconnected = self._all_disconnected[name] = asyncio.Event()
             for session in list(sessions):
                 session.abort()
             if export is not None:
                 export.end()
-            await left.wait()
+            await disconnected.wait()
             del self._all_disconnected[name]
         self._sessions.pop(name, None)
 
@@ -156,20 +156,20 @@ class NbdServer:
         for name in self.names:
             await self.remove(name)
 
-    def begin(self, handshake: Handshake, agreed: NegotiatedOptions) -> Transmission | None:
+    def begin(self, handshake: Handshake, negotiated: NegotiatedOptions) -> Transmission | None:
         """Create a session for a client that has negotiated an export.
 
         Return None if the export is gone or has too many connections.
         """
-        export = self._exports.get(agreed.name)
-        sessions = self._sessions.get(agreed.name)
+        export = self._exports.get(negotiated.name)
+        sessions = self._sessions.get(negotiated.name)
         if export is None or sessions is None or len(sessions) >= CONNECTIONS_MAX:
             return None
         self.waiting.discard(handshake)
         session = Transmission(
             export,
-            agreed,
-            lambda: self._on_session_closed(agreed.name, session),
+            negotiated,
+            lambda: self._on_session_closed(negotiated.name, session),
             outlives=not handshake.local,
         )
         sessions.add(session)
@@ -269,10 +269,10 @@ class Handshake(asyncio.Protocol):
         elif self._negotiation.agreed is not None:
             self._switch(self._negotiation.agreed)
 
-    def _switch(self, agreed: NegotiatedOptions) -> None:
+    def _switch(self, negotiated: NegotiatedOptions) -> None:
         transport = self._transport
         assert transport is not None
-        session = self._server.begin(self, agreed._replace(name=agreed.name or self._only or ""))
+        session = self._server.begin(self, negotiated._replace(name=negotiated.name or self._only or ""))
         if session is None:
             self.abort()
             return
@@ -286,7 +286,7 @@ class Handshake(asyncio.Protocol):
         assert tls is not None
         loop = asyncio.get_running_loop()
         try:
-            secured = await loop.start_tls(
+            tls_transport = await loop.start_tls(
                 transport,
                 self,
                 tls.context(self._psk),
@@ -297,18 +297,18 @@ class Handshake(asyncio.Protocol):
             log.info("a TLS handshake failed: %s", error)
             self.abort()
             return
-        if self._transport is None or secured is None:
+        if self._transport is None or tls_transport is None:
             return
-        name = peer_name(secured.get_extra_info("ssl_object"))
+        name = peer_name(tls_transport.get_extra_info("ssl_object"))
         if not self._psk.identity and not tls.admits(name):
             log.info("rejected a client with the certificate of %s", name)
             self.abort()
             return
-        self._transport = secured
+        self._transport = tls_transport
         self._negotiation.secured()
         # The TLS transport may never have been paused.
         with contextlib.suppress(RuntimeError):
-            secured.resume_reading()
+            tls_transport.resume_reading()
 
     def _allowed(self) -> Sequence[str]:
         """Return the names of the exports that this client may see."""

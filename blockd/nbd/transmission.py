@@ -66,21 +66,21 @@ class Transmission(asyncio.BufferedProtocol):
     def __init__(
         self,
         export: Export,
-        agreed: NegotiatedOptions,
-        gone: Callable[[], None],
+        negotiated: NegotiatedOptions,
+        on_closed: Callable[[], None],
         *,
         outlives: bool = False,
     ) -> None:
         self._export = export
         self._outlives = outlives
-        self._extended = agreed.extended
-        self._contexts = agreed.contexts
-        self._replies = Replies(structured=agreed.structured, extended=agreed.extended)
-        self._on_closed = gone
+        self._extended = negotiated.extended
+        self._contexts = negotiated.contexts
+        self._replies = Replies(structured=negotiated.structured, extended=negotiated.extended)
+        self._on_closed = on_closed
         self._transport: asyncio.Transport | None = None
         self._buffer = bytearray(BUFFER_BYTES)
         self._start = self._end = 0
-        self._header_bytes = (wire.EXTENDED_REQUEST if agreed.extended else wire.REQUEST).size
+        self._header_bytes = (wire.EXTENDED_REQUEST if negotiated.extended else wire.REQUEST).size
         self._request: Request | None = None  # The request whose payload is being received.
         self._payload = bytearray()
         self._payload_end = 0
@@ -221,12 +221,12 @@ class Transmission(asyncio.BufferedProtocol):
         """
         if request.length > wire.PAYLOAD_BYTES_MAX:
             raise Corrupt("TooLong", f"a payload of {request.length} bytes is too large")
-        have = min(self._end - self._start, request.length)
+        buffered = min(self._end - self._start, request.length)
         self._payload = unfilled(request.length)
-        self._payload[:have] = self._buffer[self._start : self._start + have]
-        self._start += have
-        self._request, self._payload_end = request, have
-        if have == request.length:
+        self._payload[:buffered] = self._buffer[self._start : self._start + buffered]
+        self._start += buffered
+        self._request, self._payload_end = request, buffered
+        if buffered == request.length:
             self._payload_complete()
 
     def _payload_complete(self) -> None:
@@ -257,15 +257,15 @@ class Transmission(asyncio.BufferedProtocol):
         durable = self._is_durable(request)
         if durable or not self._export.free or self._validation_error(request) is not None:
             return False
-        mark = object()
-        on_done = partial(self._reply_to_fast_write, request, len(payload), mark)
+        marker = object()
+        on_done = partial(self._reply_to_fast_write, request, len(payload), marker)
         try:
             outcome = self._export.disk.try_write(request.offset, memoryview(payload), on_done)
         except RingstackError:
             return False
         if outcome == WriteAcceptance.NO:
             return False
-        self._running.add(mark)
+        self._running.add(marker)
         # Defer the reply, so that the volume's own sends for this write go first.
         if outcome == WriteAcceptance.YES:
             asyncio.get_running_loop().call_soon(on_done, False)
@@ -279,7 +279,7 @@ class Transmission(asyncio.BufferedProtocol):
         self,
         request: Request,
         byte_count: int,
-        mark: object,
+        marker: object,
         durable: bool,  # noqa: FBT001
     ) -> None:
         """Reply to a fast-path write.
@@ -295,7 +295,7 @@ class Transmission(asyncio.BufferedProtocol):
                 reply = self._replies.error(request, number_of(failure), failure.message)
         if self._transport is not None:
             self._transport.write(reply)
-        self._on_request_done(mark)
+        self._on_request_done(marker)
 
     def _try_fast_flush(self, request: Request) -> bool:
         """Reply to a flush immediately if nothing is pending, and return True if so."""

@@ -76,12 +76,12 @@ class Disk(msgspec.Struct):
 
 def image_metadata(image: Image) -> dict[str, str]:
     """Return the image metadata to store on a volume created from an image."""
-    facts = {
+    attributes = {
         "image_id": image.id,
         "image_name": image.name,
         **{name: str(getattr(image, name)) for name in IMAGE_ATTRIBUTES},
     }
-    return {**dict(image.properties), **facts}
+    return {**dict(image.properties), **attributes}
 
 
 def root_snapshot(image: Image) -> str | None:
@@ -212,8 +212,8 @@ async def point_in_time_parameters(
         raise bad_request(
             f"{POINT_IN_TIME_KEY} must be a time in the past, as in 2026-01-31T12:00:00."
         )
-    kind = await volume_types.find(db, source["volume_type_id"])
-    window_s = volume_types.retention_s(kind) if kind else 0
+    type_row = await volume_types.find(db, source["volume_type_id"])
+    window_s = volume_types.retention_s(type_row) if type_row else 0
     if time_us < now_us - window_s * 1_000_000:
         raise bad_request(
             f"The history of volume {source['id']} covers only the last {window_s} seconds."
@@ -228,12 +228,12 @@ async def _volume(
 ) -> Source:
     row = await get_visible_row(db, context, volumes.TABLE, body["source_volid"], "Volume")
     volumes.check_status(row, "available", "in-use")
-    past = await point_in_time_parameters(db, service, row, body.get("metadata") or NOTHING)
+    point_in_time = await point_in_time_parameters(db, service, row, body.get("metadata") or NOTHING)
     return Source(
         "volume",
         row["size"],
         type_id=row["volume_type_id"],
-        parameters={"engine_id": row["engine_id"], **past},
+        parameters={"engine_id": row["engine_id"], **point_in_time},
         columns={
             "source_volid": row["id"],
             "bootable": row["bootable"],
@@ -315,19 +315,19 @@ async def begin(
         assert source.kind == "empty", "only a blank volume is formatted"
         source = source._replace(parameters={"filesystem": msgspec.to_builtins(filesystem)})
     size = size_of(body, source)
-    kind = await resolve_type(db, context, body, source)
+    type_row = await resolve_type(db, context, body, source)
     zone = body.get("availability_zone") or ZONE
     if zone != ZONE:
         raise bad_request(f"Availability zone '{zone[:80]}' is invalid.")
     if not is_service(context.identity):
         await quotas.check_size(db, project_id, size)
-        await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, kind["name"])
-    row = new_row(service, context, body, size=size, kind=kind)
-    refusal = await rejection_reason(db, kind)
-    row.update(source.columns, group_id=group_id, placed=not refusal)
+        await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, type_row["name"])
+    row = new_row(service, context, body, size=size, kind=type_row)
+    rejection = await rejection_reason(db, type_row)
+    row.update(source.columns, group_id=group_id, placed=not rejection)
     await rows.insert(db, volumes.TABLE, row)
     changed(db, "volume", row["id"])
-    if refusal:
+    if rejection:
         await job_queue.add(
             db,
             service,
@@ -335,18 +335,18 @@ async def begin(
             "volume.refuse",
             row["id"],
             event="schedule",
-            reason=refusal,
+            reason=rejection,
         )
     elif source.kind == "backup":
         backup_id = source.parameters["backup_id"]
         await backups.begin_restore(db, service, context, backup_id, row, fresh=True)
     else:
-        job, deadline_s = source.job(encrypted=row["encrypted"])
+        job_kind, deadline_s = source.job(encrypted=row["encrypted"])
         await job_queue.add(
             db,
             service,
             context,
-            job,
+            job_kind,
             row["id"],
             deadline_s=deadline_s,
             source=source.kind,
@@ -355,11 +355,11 @@ async def begin(
     return row
 
 
-async def rejection_reason(db: Connection, kind: Row) -> str:
+async def rejection_reason(db: Connection, type_row: Row) -> str:
     """Return the reason that the backend rejects new volumes of a type, or ""."""
     if await disabled_services.is_disabled(db, disabled_services.VOLUME):
         return "The only backend is disabled: an administrator must enable it."
-    unmet = volume_types.unmet_requirement(kind)
+    unmet = volume_types.unmet_requirement(type_row)
     return f"No backend matches the volume type: {unmet}." if unmet else ""
 
 

@@ -44,10 +44,10 @@ async def begin(
     Raises:
         Fault: 400 or 409 if the volume cannot be deleted. Nothing has changed in that case.
     """
-    pins = await check(db, service, context, row, cascade=cascade, force=force)
+    snapshot_rows = await check(db, service, context, row, cascade=cascade, force=force)
     await volumes.begin(db, service, row, VolumeEvent.FORCE_DELETE if force else event)
-    for pin in pins:
-        await snapshots.move(db, service, pin["id"], SnapshotEvent.FORCE_DELETE)
+    for snapshot_row in snapshot_rows:
+        await snapshots.move(db, service, snapshot_row["id"], SnapshotEvent.FORCE_DELETE)
     await job_queue.end_for(db, row["id"], "volume.unstick", "volume.refuse")
     if not row["placed"]:
         await volumes.remove(db, row)
@@ -96,12 +96,12 @@ async def delete_if_unreferenced(
 
 async def _is_only_busy(db: Connection, row: Row) -> bool:
     """Return True if only temporary conditions block a volume's deletion."""
-    pins = await volumes.get_snapshots(db, row["id"])
-    if any(pin["status"] != "deleting" for pin in pins):
+    snapshot_rows = await volumes.get_snapshots(db, row["id"])
+    if any(snapshot_row["status"] != "deleting" for snapshot_row in snapshot_rows):
         return False
     if await volumes.get_attachments(db, row["id"]):
         return False
-    return bool(pins) or await references.has_pending_job(db, row)
+    return bool(snapshot_rows) or await references.has_pending_job(db, row)
 
 
 async def check(

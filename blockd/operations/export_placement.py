@@ -45,11 +45,11 @@ def _connection_field(row: Row, name: str) -> str:
 
 async def nodes_of(service: Service, engine_ids: Sequence[str]) -> dict[str, str]:
     """Map each exported library volume in `engine_ids` to its node."""
-    volume_columns, used = volume_table.c, attachment_table.c
+    volume_columns, attachment_columns = volume_table.c, attachment_table.c
     statement = (
-        sa.select(volume_columns.engine_id, used.connection)
-        .select_from(attachment_table.join(volume_table, volume_columns.id == used.volume_id))
-        .where(volume_columns.engine_id.in_(engine_ids), used.status != "reserved")
+        sa.select(volume_columns.engine_id, attachment_columns.connection)
+        .select_from(attachment_table.join(volume_table, volume_columns.id == attachment_columns.volume_id))
+        .where(volume_columns.engine_id.in_(engine_ids), attachment_columns.status != "reserved")
     )
     async with service.database.read() as db:
         attachment_rows = await rows.fetch_all(db, statement)
@@ -75,13 +75,13 @@ async def open_export(
             for attachment_row in await rows.fetch_all(db, statement)
             if attachment_row["connection"]
         ]
-    near, api_node = service.nodes.node_for_host(host), service.nodes.node_for_host("")
-    others = [
+    host_node, api_node = service.nodes.node_for_host(host), service.nodes.node_for_host("")
+    other_nodes = [
         node_of(attachment_row) or api_node
         for attachment_row in connected_rows
         if attachment_row["id"] != row["id"]
     ]
-    node = others[0] if others else near
+    node = other_nodes[0] if other_nodes else host_node
     for attachment_row in connected_rows:
         # The attachment was previously connected through another node.
         if attachment_row["id"] == row["id"] and (node_of(attachment_row) or api_node) != node:
@@ -90,14 +90,14 @@ async def open_export(
     info = await service.nodes.exports(node).open(
         volume["engine_id"], row["id"], read_only=read_only, limits=limits, after=volume_info.writer
     )
-    if near == host and near != node:
-        socket = (await service.nodes.exports(near).relay(row["id"], info)).unix_socket
-        info = msgspec.structs.replace(info, unix_socket=socket, via=near)
+    if host_node == host and host_node != node:
+        socket = (await service.nodes.exports(host_node).relay(row["id"], info)).unix_socket
+        info = msgspec.structs.replace(info, unix_socket=socket, via=host_node)
     async with service.database.read() as db:
-        now = await rows.by_id(db, table, row["id"])
-    if now is None or now["status"] == AttachmentEvent.EXPIRED.value.to:
+        current_row = await rows.by_id(db, table, row["id"])
+    if current_row is None or current_row["status"] == AttachmentEvent.EXPIRED.value.to:
         # A concurrent detach may have tried to close the export before it existed.
-        for name in {near, node}:
+        for name in {host_node, node}:
             await _close_at(service, name, row["id"])
         raise NotFound("Over", f"attachment {row['id']} has ended")
     return info
@@ -126,9 +126,9 @@ async def close_export(service: Service, row: Row, host: str = "") -> None:
         volume = await rows.by_id(db, volume_table, row["volume_id"])
     if volume is not None:
         log.warning("forcibly detaching volume %s from a node: %s", volume["id"], reason)
-        before = await service.volumes.describe(volume["engine_id"])
+        info = await service.volumes.describe(volume["engine_id"])
         fencing_disk = await service.volumes.attach(
-            before.id, f"{FENCING_OWNER} after {before.writer}"
+            info.id, f"{FENCING_OWNER} after {info.writer}"
         )
         await fencing_disk.close()
         await _clear_connections(service, volume["id"], node)
@@ -192,9 +192,9 @@ async def resize(service: Service, engine_id: str, size: int) -> None:
         Conflict: The size is smaller than the current one (code "Shrink").
         Unavailable: The volume or its block daemon is unreachable.
     """
-    served = await nodes_of(service, [engine_id])
-    if engine_id in served:
-        await service.nodes.exports(served[engine_id]).resize(engine_id, size)
+    export_nodes = await nodes_of(service, [engine_id])
+    if engine_id in export_nodes:
+        await service.nodes.exports(export_nodes[engine_id]).resize(engine_id, size)
     else:
         await service.volumes.resize(engine_id, size)
 
@@ -209,30 +209,30 @@ async def snapshot_together(service: Service, pairs: Sequence[tuple[str, str]]) 
     snapshots. One of these nodes also snapshots the unexported volumes. The snapshot IDs must be
     new, because snapshots left by an earlier attempt are from another time.
     """
-    served = await nodes_of(service, [engine_id for engine_id, _ in pairs])
-    nodes = sorted(set(served.values()))
-    parts: dict[str, list[tuple[str, str]]] = {node: [] for node in nodes}
+    export_nodes = await nodes_of(service, [engine_id for engine_id, _ in pairs])
+    nodes = sorted(set(export_nodes.values()))
+    pairs_by_node: dict[str, list[tuple[str, str]]] = {node: [] for node in nodes}
     for engine_id, snapshot_id in pairs:
         if nodes:
-            parts[served.get(engine_id, nodes[0])].append((engine_id, snapshot_id))
+            pairs_by_node[export_nodes.get(engine_id, nodes[0])].append((engine_id, snapshot_id))
         else:
             await service.volumes.snapshot(engine_id, snapshot_id)
     if len(nodes) == 1:
-        await service.nodes.exports(nodes[0]).snapshot_together(parts[nodes[0]])
+        await service.nodes.exports(nodes[0]).snapshot_together(pairs_by_node[nodes[0]])
     elif nodes:
-        await _snapshot_across(service, parts)
+        await _snapshot_across(service, pairs_by_node)
 
 
-async def _snapshot_across(service: Service, parts: dict[str, list[tuple[str, str]]]) -> None:
-    lines = [(service.nodes.exports(node), part) for node, part in parts.items()]
-    holds = [(line, [engine_id for engine_id, _ in part]) for line, part in lines]
+async def _snapshot_across(service: Service, pairs_by_node: dict[str, list[tuple[str, str]]]) -> None:
+    clients = [(service.nodes.exports(node), node_pairs) for node, node_pairs in pairs_by_node.items()]
+    holds = [(client, [engine_id for engine_id, _ in node_pairs]) for client, node_pairs in clients]
     try:
-        await asyncio.gather(*(line.hold(engine_ids) for line, engine_ids in holds))
-        await asyncio.gather(*(line.snapshot_together(part) for line, part in lines))
+        await asyncio.gather(*(client.hold(engine_ids) for client, engine_ids in holds))
+        await asyncio.gather(*(client.snapshot_together(node_pairs) for client, node_pairs in clients))
     finally:
-        ends = [line.release(engine_ids) for line, engine_ids in holds]
-        ended = await asyncio.gather(*ends, return_exceptions=True)
-    for result in ended:
+        releases = [client.release(engine_ids) for client, engine_ids in holds]
+        results = await asyncio.gather(*releases, return_exceptions=True)
+    for result in results:
         # The hold expired, so the snapshots are inconsistent and the job must retry.
         if isinstance(result, Conflict):
             raise Unavailable(result.code, result.message)

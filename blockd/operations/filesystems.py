@@ -52,9 +52,9 @@ async def format_volume(
     with tempfile.NamedTemporaryFile(prefix="ringstack-mkfs-") as scratch, suppress(WriterChanged):
         scratch.truncate(min(size, filesystem.size_mb * MIB or size))
         arguments = (*COMMANDS[filesystem.type], filesystem.label, scratch.name)
-        done = await command.run(*arguments, timeout_s=TIMEOUT_S)
-        if done.status:
-            reason = failure_reason(done.status, done.errors)
+        result = await command.run(*arguments, timeout_s=TIMEOUT_S)
+        if result.status:
+            reason = failure_reason(result.status, result.errors)
             raise Refused("NotFormatted", f"{arguments[0]} failed: {reason}")
         writer = await last_writer(volumes, volume_id, "", COPY)
         target = await volumes.attach(volume_id, COPY, writer)

@@ -95,14 +95,14 @@ async def manage_volume(
     if unmanaged_row is None:
         raise bad_request(f"There is no volume {name[:80]} that could be managed.")
     type_reference = body.get("volume_type")
-    kind = (
+    type_row = (
         await volume_types.get_usable(db, context, type_reference)
         if type_reference
         else await volume_types.default_for(db, caller_project_id(context))
     )
     project_id, size = caller_project_id(context), unmanaged_row["size"]
-    await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, kind["name"])
-    row = new_row(service, context, body, size=size, kind=kind)
+    await quotas.check(db, project_id, {"volumes": 1, "gigabytes": size}, type_row["name"])
+    row = new_row(service, context, body, size=size, kind=type_row)
     row.update(
         status="available",
         engine_id=unmanaged_row["engine_id"],
@@ -119,7 +119,7 @@ async def manage_volume(
 
 async def manageable_volumes(db: Connection) -> list[dict[str, Any]]:
     """List the unmanaged and the already managed volumes, sorted by source name."""
-    free = await rows.fetch_all(db, sa.select(TABLE).order_by(TABLE.c.engine_id))
+    unmanaged_rows = await rows.fetch_all(db, sa.select(TABLE).order_by(TABLE.c.engine_id))
     managed = await rows.fetch_all(db, sa.select(volumes.TABLE).order_by(volumes.TABLE.c.engine_id))
     entries = [
         {
@@ -130,7 +130,7 @@ async def manageable_volumes(db: Connection) -> list[dict[str, Any]]:
             "cinder_id": row.get("id"),
             "extra_info": None,
         }
-        for row in (*free, *managed)
+        for row in (*unmanaged_rows, *managed)
     ]
     return sorted(entries, key=lambda entry: str(entry["reference"]["source-name"]))
 
@@ -150,8 +150,8 @@ async def manage_snapshot(
     volume = await volumes.get(db, body["volume_id"])
     volumes.check_status(volume, *USABLE)
     name = reference_of(body["ref"], "snapshot")
-    free = await free_pins(db, volume, info)
-    pin = next((candidate for candidate in free if candidate.id == name), None)
+    candidates = await free_pins(db, volume, info)
+    pin = next((candidate for candidate in candidates if candidate.id == name), None)
     if pin is None:
         raise Fault(404, f"There is no snapshot {name[:80]} that could be managed.")
     size = pin.size // GIB
@@ -207,7 +207,7 @@ async def free_pins(db: Connection, volume: Row, info: VolumeInfo | None) -> lis
 
 async def manageable_snapshots(db: Connection, service: Service) -> list[dict[str, Any]]:
     """List the unmanaged and the already managed snapshots of all volumes."""
-    free = [
+    unmanaged_entries = [
         {
             "reference": {"source-name": pin.id},
             "size": pin.size // GIB,
@@ -236,4 +236,4 @@ async def manageable_snapshots(db: Connection, service: Service) -> list[dict[st
             db, sa.select(snapshots.TABLE).order_by(snapshots.TABLE.c.id)
         )
     ]
-    return free + managed
+    return unmanaged_entries + managed

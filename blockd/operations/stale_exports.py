@@ -30,9 +30,9 @@ async def _find_stale(service: Service, node: str) -> set[str]:
     Raises:
         Unavailable: The node's block daemon is unreachable.
     """
-    served = await service.nodes.exports(node).rows()
+    exports = await service.nodes.exports(node).rows()
     # Read-only views have no attachment row.
-    unused = {export.name for export in served if not (export.clients or export.read_only)}
+    unused = {export.name for export in exports if not (export.clients or export.read_only)}
     if not unused:
         return unused
     column = attachments.TABLE.c.id
@@ -42,26 +42,26 @@ async def _find_stale(service: Service, node: str) -> set[str]:
         )
 
 
-async def close_stale(service: Service, before: Mapping[str, set[str]]) -> dict[str, set[str]]:
+async def close_stale(service: Service, previously_stale: Mapping[str, set[str]]) -> dict[str, set[str]]:
     """Return the stale exports of each node, and close those that were already stale.
 
     An export must be stale in two consecutive passes, because a client may be reconnecting.
     """
-    left = {}
+    stale = {}
     for node in service.nodes.names():
         try:
-            left[node] = await _find_stale(service, node)
-            for name in sorted(left[node] & before.get(node, set())):
+            stale[node] = await _find_stale(service, node)
+            for name in sorted(stale[node] & previously_stale.get(node, set())):
                 log.warning("attachment %s has ended: node %s no longer serves it", name, node)
                 await service.nodes.exports(node).close(name)
         except (RingstackError, sa.exc.SQLAlchemyError) as error:
             log.info("could not check the exports that node %s serves, will retry: %s", node, error)
-    return left
+    return stale
 
 
 async def run_forever(service: Service) -> None:
     """Close stale exports every `EVERY_S` seconds."""
-    left: dict[str, set[str]] = {}
+    stale: dict[str, set[str]] = {}
     while True:
         await asyncio.sleep(EVERY_S)
-        left = await close_stale(service, left)
+        stale = await close_stale(service, stale)

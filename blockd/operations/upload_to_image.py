@@ -81,14 +81,14 @@ async def begin(
 async def _format_upload(
     db: Connection, row: Row, image_id: str, attributes: dict[str, Any]
 ) -> dict[str, Any]:
-    kind = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
+    type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
     body = {
         "id": row["id"],
         "updated_at": format_optional_time(row["updated_us"]),
         "status": "uploading",
         "display_description": row["description"],
         "size": row["size"],
-        "volume_type": None if kind is None else {"id": kind["id"], "name": kind["name"]},
+        "volume_type": None if type_row is None else {"id": type_row["id"], "name": type_row["name"]},
         "image_id": image_id,
         "container_format": attributes["container_format"],
         "disk_format": attributes["disk_format"],

@@ -55,7 +55,7 @@ def cloud(data: Path, *, as_json: bool, mend: bool, remove: tuple[str, ...]) -> 
     installation = Installation(data)
     if installation.supervisor_pid() is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
-    result, differences, done = asyncio.run(
+    result, differences, repair_result = asyncio.run(
         check_twice(installation, quiet=as_json, mend=mend, remove=remove)
     )
     if as_json:
@@ -63,12 +63,12 @@ def cloud(data: Path, *, as_json: bool, mend: bool, remove: tuple[str, ...]) -> 
             "looked": result.looked,
             "differences": msgspec.to_builtins(differences),
             "notes": result.notes,
-            "mended": [repaired.text for repaired in done.mended],
-            "failed": done.failed,
+            "mended": [repaired.text for repaired in repair_result.mended],
+            "failed": repair_result.failed,
         }
         click.echo(json.dumps(document, indent=2))
     else:
-        show(result, differences, done)
+        show(result, differences, repair_result)
     sys.exit(bool(differences))
 
 
@@ -102,12 +102,12 @@ async def check_twice(
             await asyncio.sleep(RECHECK_S)
             second = await call_check_api(CheckResult)
         differences = persistent_differences(first.differences, second.differences)
-        done = RepairResult((), ())
+        repair_result = RepairResult((), ())
         if differences and (mend or remove):
             to_repair = [difference for difference in differences if difference.asked or mend]
             with _status("mending", quiet=quiet):
-                done = await call_check_api(RepairResult, RepairRequest(tuple(to_repair), remove))
-        return second, differences, done
+                repair_result = await call_check_api(RepairResult, RepairRequest(tuple(to_repair), remove))
+        return second, differences, repair_result
     finally:
         api.close()
 
@@ -120,10 +120,10 @@ def _status(message: str, *, quiet: bool) -> AbstractContextManager[object]:
 
 def show(result: CheckResult, differences: Sequence[Difference], done: RepairResult) -> None:
     """Print each difference with its completed or available repair."""
-    mended = {difference.text for difference in done.mended}
+    repaired = {difference.text for difference in done.mended}
     for difference in differences:
         click.echo(f"{difference.code}: {difference.text}")
-        if difference.text in mended:
+        if difference.text in repaired:
             click.echo("  mended")
         elif difference.mend:
             option = f"--remove {difference.about['id']}" if difference.asked else "--repair"
@@ -132,6 +132,6 @@ def show(result: CheckResult, differences: Sequence[Difference], done: RepairRes
         click.echo(f"not repaired: {text}")
     for note in result.notes:
         click.echo(f"note: {note}")
-    looked = ", ".join(f"{count:,} {kind}" for kind, count in result.looked.items())
+    checked = ", ".join(f"{count:,} {kind}" for kind, count in result.looked.items())
     count = f"{len(differences):,} difference" + "s" * (len(differences) != 1)
-    click.echo(f"{looked}: {count if differences else 'all agree'}")
+    click.echo(f"{checked}: {count if differences else 'all agree'}")

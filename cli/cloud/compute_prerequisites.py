@@ -154,9 +154,9 @@ def main() -> None:
     """Install the prerequisites or print why not. The rest of the cloud works without them."""
     find_system_tools()
     if os.geteuid() != 0:
-        install_them = "" if is_complete() and not tool_packages() else "`sudo make setup`, and "
+        setup_hint = "" if is_complete() and not tool_packages() else "`sudo make setup`, and "
         sys.stdout.write(
-            f"servers and networks need {install_them}`sudo make up` or `{as_root()} up`\n"
+            f"servers and networks need {setup_hint}`sudo make up` or `{as_root()} up`\n"
         )
         return
     if shutil.which("apt-get") is None:

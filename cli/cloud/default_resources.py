@@ -87,14 +87,14 @@ async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[
     base = "/network/v2.0"
     if await cloud.find_by_name(f"{base}/networks", "networks", PUBLIC) is not None:
         return []
-    outside = {
+    public_body = {
         "name": PUBLIC,
         "router:external": True,
         "is_default": True,
         "provider:network_type": "flat",
         "provider:physical_network": PHYSICAL,
     }
-    public = (await cloud.call("POST", f"{base}/networks", {"network": outside}))["network"]
+    public = (await cloud.call("POST", f"{base}/networks", {"network": public_body}))["network"]
     cidr = free_network(used)
     subnet: Body = {
         "name": f"{PUBLIC}-subnet",
@@ -106,12 +106,12 @@ async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[
         "allocation_pools": [{"start": str(cidr[10]), "end": str(cidr[250])}],
     }
     await cloud.call("POST", f"{base}/subnets", {"subnet": subnet})
-    inside = (await cloud.call("POST", f"{base}/networks", {"network": {"name": PRIVATE}}))[
+    private_network = (await cloud.call("POST", f"{base}/networks", {"network": {"name": PRIVATE}}))[
         "network"
     ]
     subnet = {
         "name": f"{PRIVATE}-subnet",
-        "network_id": inside["id"],
+        "network_id": private_network["id"],
         "ip_version": 4,
         "cidr": PRIVATE_CIDR,
     }
@@ -119,8 +119,8 @@ async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[
     gateway = {"network_id": public["id"]}
     router_body = {"router": {"name": ROUTER, "external_gateway_info": gateway}}
     router = (await cloud.call("POST", f"{base}/routers", router_body))["router"]
-    leg = {"subnet_id": private["id"]}
-    await cloud.call("PUT", f"{base}/routers/{router['id']}/add_router_interface", leg)
+    interface = {"subnet_id": private["id"]}
+    await cloud.call("PUT", f"{base}/routers/{router['id']}/add_router_interface", interface)
     pool = {
         "name": POOL,
         "prefixes": [POOL_CIDR],
@@ -139,14 +139,14 @@ async def security(cloud: OpenStack) -> list[str]:
     group = await cloud.find_by_name(path, "security_groups", "default")
     if group is None:
         raise Unavailable("NoGroup", "the project has no default security group")
-    open_now = {
+    allowed = {
         (rule["protocol"], rule["port_range_min"])
         for rule in group["security_group_rules"]
         if rule["direction"] == "ingress" and rule["remote_ip_prefix"]
     }
     created = []
     for protocol, port in (("icmp", None), ("tcp", SSH_PORT)):
-        if (protocol, port) not in open_now:
+        if (protocol, port) not in allowed:
             rule = {
                 "security_group_id": group["id"],
                 "direction": "ingress",
@@ -179,10 +179,10 @@ async def image(installation: Installation, cloud: OpenStack) -> list[str]:
 
 def used_networks() -> list[ipaddress.IPv4Network]:
     """Return the IPv4 networks that are configured on this machine."""
-    done = subprocess.run(
+    process = subprocess.run(
         ["ip", "-j", "-4", "address", "show"], capture_output=True, text=True, check=False
     )
-    rows = json.loads(done.stdout or "[]")
+    rows = json.loads(process.stdout or "[]")
     return [
         ipaddress.IPv4Interface(f"{address['local']}/{address['prefixlen']}").network
         for row in rows

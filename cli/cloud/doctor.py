@@ -51,9 +51,9 @@ def machine(data: Path) -> Iterator[Finding]:
         except ImportError as error:
             yield Finding("library", False, f"cannot load {name} ({error}): run `make setup`")
     # The daemons raise their soft limit to this hard limit.
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    advice = "" if most >= OPEN_FILES_MIN else "; raise it with `ulimit -Hn`, as root"
-    yield Finding("open files", most >= OPEN_FILES_MIN, f"{most} allowed{advice}")
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    advice = "" if hard_limit >= OPEN_FILES_MIN else "; raise it with `ulimit -Hn`, as root"
+    yield Finding("open files", hard_limit >= OPEN_FILES_MIN, f"{hard_limit} allowed{advice}")
     existing = next(path for path in (data, *data.parents) if path.exists())
     free = shutil.disk_usage(existing).free
     yield Finding("disk", free >= FREE_BYTES_MIN, f"{free / 1e9:.1f} GB free at {existing}")

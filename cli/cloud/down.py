@@ -30,10 +30,10 @@ def down(data: Path) -> None:
     pid = installation.supervisor_pid()
     if pid is not None:
         stop(installation, pid)
-    left = has_leftovers(installation)
-    if left:
+    had_leftovers = has_leftovers(installation)
+    if had_leftovers:
         clean_up_leftovers(installation)
-    click.echo("not running" if pid is None and not left else "stopped")
+    click.echo("not running" if pid is None and not had_leftovers else "stopped")
 
 
 def has_leftovers(installation: Installation) -> bool:
@@ -72,17 +72,17 @@ def stop(installation: Installation, pid: int) -> None:
     with contextlib.suppress(ProcessLookupError):  # The process was already exiting.
         os.kill(pid, signal.SIGCONT)  # A stopped process cannot handle SIGTERM.
         os.kill(pid, signal.SIGTERM)
-    begun = time.monotonic()
+    started = time.monotonic()
     notice_done = (
         compute_prerequisites.COMPUTE in installation.config().without
     )  # Without compute, the notice about servers does not apply.
     # Wait for the process to exit, so that the disk can be unmounted.
     while installation.process_runs(pid, "cli.supervisor"):
-        passed_s = time.monotonic() - begun
-        if passed_s > PROGRESS_S and not notice_done:
+        elapsed_s = time.monotonic() - started
+        if elapsed_s > PROGRESS_S and not notice_done:
             click.echo("still stopping; servers have a minute to shut down")
             notice_done = True
-        if passed_s > STOP_TIMEOUT_S:
+        if elapsed_s > STOP_TIMEOUT_S:
             raise Unavailable(
                 "StillRunning", f"process {pid} has not stopped; see `ringstack logs`"
             )

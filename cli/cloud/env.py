@@ -35,11 +35,11 @@ def local_variables(installation: Installation) -> dict[str, str]:
 
     Do not call this from a running event loop.
     """
-    config, (secrets, token, trouble) = installation.config(), credentials_of(installation)
+    config, (secrets, token, problem) = installation.config(), credentials_of(installation)
     identity = config.identity or f"{near_url(config, config.api_port)}/identity"
     url = near_url(config, config.object_port)
     values = _variables(installation, secrets, url, identity)
-    if trouble and token:
+    if problem and token:
         values |= {"OS_AUTH_TOKEN": token, "OS_STORAGE_URL": f"{url}/v1/{secrets.account}"}
     return values
 
@@ -78,7 +78,7 @@ def clouds_yaml(values: dict[str, str], demo_password: str) -> str:
 
     It defines `ringstack` (the administrator), `ringstack-system` and `ringstack-demo`.
     """
-    authority = f"    cacert: {values['OS_CACERT']}\n" if "OS_CACERT" in values else ""
+    cacert_line = f"    cacert: {values['OS_CACERT']}\n" if "OS_CACERT" in values else ""
     return "clouds:\n" + "".join(
         f"  {name}:\n"
         "    auth:\n"
@@ -87,7 +87,7 @@ def clouds_yaml(values: dict[str, str], demo_password: str) -> str:
         f"      password: {json.dumps(password)}\n"
         f"      user_domain_id: {values['OS_USER_DOMAIN_ID']}\n"
         f"{scope}"
-        f"{authority}"
+        f"{cacert_line}"
         f"    region_name: {values['OS_REGION_NAME']}\n"
         "    identity_api_version: 3\n"
         for name, user, password, scope in (
@@ -125,10 +125,10 @@ def scope_of_project(name: str) -> str:
 def env(data: Path, *, form: str) -> None:
     """Print credentials for the openstack, aws and swift clients."""
     installation = Installation(data)
-    secrets, _, trouble = credentials_of(installation)
+    secrets, _, problem = credentials_of(installation)
     values = variables(installation, secrets)
-    if trouble:
-        click.echo(f"ringstack: {trouble}", err=True)
+    if problem:
+        click.echo(f"ringstack: {problem}", err=True)
     if form == "json":
         click.echo(json.dumps(values, indent=2))
     elif form == "clouds.yaml":

@@ -79,11 +79,11 @@ async def egress_problem(installation: Installation, command: str) -> str:
         return ""  # In a cluster, guest traffic leaves through the node that runs the APIs.
     cloud = OpenStack(installation)
     await cloud.log_in()
-    outside = await cloud.call("GET", "/network/v2.0/networks?router:external=true")
+    external_networks = await cloud.call("GET", "/network/v2.0/networks?router:external=true")
     subnets = await cloud.call("GET", "/network/v2.0/subnets")
     agents = await cloud.call("GET", "/network/v2.0/agents")
     return advice(
-        outside["networks"],
+        external_networks["networks"],
         [subnet["cidr"] for subnet in subnets["subnets"] if subnet["router:external"]],
         {
             physical
@@ -102,17 +102,17 @@ def read_host_ruleset() -> str:
     """
     if FORWARDING.read_text().strip() == "0":
         return ""
-    run = ("nft", "list", "ruleset", "ip")
+    argv = ("nft", "list", "ruleset", "ip")
     try:
-        return subprocess.run(run, capture_output=True, text=True, check=False).stdout
+        return subprocess.run(argv, capture_output=True, text=True, check=False).stdout
     except FileNotFoundError:
         return ""
 
 
 def advice(
-    outside: Sequence[Body],
+    external_networks: Sequence[Body],
     cidrs: Sequence[str],
-    carried: Collection[str],
+    mapped_physnets: Collection[str],
     *,
     rules: str,
     command: str,
@@ -120,15 +120,15 @@ def advice(
     """Return one line of advice about guest egress, or "" if egress is configured.
 
     Args:
-        outside: The external networks.
+        external_networks: The external networks.
         cidrs: The CIDRs of their subnets.
-        carried: The physical networks that are mapped to bridges.
+        mapped_physnets: The physical networks that are mapped to bridges.
         rules: The machine's nftables rules.
         command: The command line for `nat on`.
     """
-    if not outside:
+    if not external_networks:
         return f"guests have no outbound access: there is no external network (see {PAGE})"
-    if any(network["provider:physical_network"] in carried for network in outside):
+    if any(network["provider:physical_network"] in mapped_physnets for network in external_networks):
         return ""
     for line in filter(TRANSLATES.search, rules.splitlines()):
         if "saddr" not in line or any(cidr in line for cidr in cidrs):

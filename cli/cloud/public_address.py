@@ -41,16 +41,16 @@ def public_options(command: Command) -> Any:
     """
 
     @functools.wraps(command)
-    def with_settings(**given: Any) -> Any:
-        installation = Installation(given["data"])
+    def with_settings(**kwargs: Any) -> Any:
+        installation = Installation(kwargs["data"])
         options = {
-            name: given.pop(name)
+            name: kwargs.pop(name)
             for name in (
                 *("tls", "certificate", "certificate_key"),
                 *("public_url", "public_object_url", "trusted_proxy"),
             )
         }
-        return command(public=settings_of(installation, **options), **given)
+        return command(public=settings_of(installation, **options), **kwargs)
 
     return functools.reduce(
         lambda decorated, option: option(decorated), reversed(OPTIONS), with_settings

@@ -25,14 +25,14 @@ def problems(installation: Installation, rows: list[dict[str, Any]]) -> list[Fin
     """Return findings for unresponsive daemons and failed devices."""
     from apid.operate import health_checks  # Imported here because it is slow to load.
 
-    silent = [row for row in rows if row.get("silent")]
-    serving = {row["name"] for row in rows if row["ready"] and row not in silent}
+    unresponsive = [row for row in rows if row.get("silent")]
+    serving = {row["name"] for row in rows if row["ready"] and row not in unresponsive}
     devices = asyncio.run(
         health_checks.devices(RealEnv(), installation, RESPONSE_TIMEOUT_S, only=serving)
     )
     return [
         finding
-        for finding in (*map(health_checks.process_finding, silent), *devices)
+        for finding in (*map(health_checks.process_finding, unresponsive), *devices)
         if not finding.good
     ]
 

@@ -29,8 +29,8 @@ def unit_text(command: Path, data: Path) -> str:
 
     The unit runs as root, which servers require.
     """
-    called = f'"{escaped(command)}"'
-    where = f'--data "{escaped(data)}"'
+    quoted_command = f'"{escaped(command)}"'
+    data_argument = f'--data "{escaped(data)}"'
     return f"""[Unit]
 Description=Ringstack, a small cloud
 Wants=network-online.target
@@ -40,8 +40,8 @@ RequiresMountsFor="{escaped(data)}"
 [Service]
 Type=forking
 PIDFile={str(data).replace("%", "%%")}/run/supervisor.pid
-ExecStart={called} up --detach {where}
-ExecStop={called} down {where}
+ExecStart={quoted_command} up --detach {data_argument}
+ExecStop={quoted_command} down {data_argument}
 TimeoutStartSec=180
 TimeoutStopSec=180
 Restart=on-failure
@@ -67,15 +67,15 @@ def install_all(root: Path, program: Path, data: Path) -> list[str]:
         Conflict: Another program already has the command's path.
         OSError: A file could not be written.
     """
-    link, note, unit = root / COMMAND, root / MACHINE_NOTE.relative_to("/"), root / UNIT
+    link, data_dir_file, unit = root / COMMAND, root / MACHINE_NOTE.relative_to("/"), root / UNIT
     if link.exists() and not link.is_symlink():
         raise Conflict("OtherCommand", f"{link} is another program: remove it first")
-    for path in (link, note, unit):
+    for path in (link, data_dir_file, unit):
         # All users must be able to read these directories.
         path.parent.mkdir(0o755, parents=True, exist_ok=True)
     link.unlink(missing_ok=True)
     link.symlink_to(program)
-    write_durably(note, os.fsencode(f"{data}\n"), 0o644)
+    write_durably(data_dir_file, os.fsencode(f"{data}\n"), 0o644)
     write_durably(unit, unit_text(link, data).encode(), 0o644)
     return [
         f"{link}: command installed for all users",
@@ -90,10 +90,10 @@ def warnings(program: Path) -> list[str]:
     The program is linked and not copied, so its owner can still change it.
     """
     existing_path = next(path for path in (program, *program.parents) if path.exists())
-    writer = existing_path.stat().st_uid
-    if not writer:
+    owner_uid = existing_path.stat().st_uid
+    if not owner_uid:
         return []
-    owner_name = pwd.getpwuid(writer).pw_name
+    owner_name = pwd.getpwuid(owner_uid).pw_name
     return [
         (
             f"{existing_path} belongs to {owner_name}, and that user can change code that "

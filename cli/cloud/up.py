@@ -236,10 +236,10 @@ def change(
         )
     if cluster_listen and cluster_listen != new_config.cluster_listen:
         check_cluster_listen(cluster_listen)
-    opened = msgspec.structs.replace(
+    with_cluster_listen = msgspec.structs.replace(
         new_config, cluster_listen=cluster_listen or new_config.cluster_listen
     )
-    check_addresses(opened)
+    check_addresses(with_cluster_listen)
     check_ports_free(new_config.listen, new_config.object_port, new_config.api_port)
     if cluster_listen:
         set_cluster_address(installation, cluster_listen, plain_links=plain_links)
@@ -271,9 +271,9 @@ def with_address_settings(installation: Installation, overrides: Mapping[str, An
     new_config = msgspec.structs.replace(config, **overrides)
     if new_config == config:
         return config
-    is_known = config.cluster_listen and not config.identity
+    is_cluster_primary = config.cluster_listen and not config.identity
     differs = any(getattr(new_config, name) != getattr(config, name) for name in ADDRESS_SETTINGS)
-    if differs and is_known and len(membership_of(installation).members) > 1:
+    if differs and is_cluster_primary and len(membership_of(installation).members) > 1:
         raise Conflict(
             "NotAlone",
             "the cluster address cannot change, because other nodes use it to reach this node",
@@ -326,15 +326,15 @@ def print_ready(installation: Installation, began: float) -> None:
 def warn_of_devices(installation: Installation) -> None:
     """Print warnings about devices that are not being served."""
     states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
-    refused = sum(state.refused for state in states)
-    late = [
+    unavailable = sum(state.refused for state in states)
+    not_ready = [
         daemon.name for daemon in states if daemon.name.startswith("objectd-") and not daemon.ready
     ]
     hint = f"see `{command_line_for(installation)('doctor')}`"
-    if refused:
-        click.echo(f"  warning      {refused} devices are unavailable: {hint}")
-    if late:
-        click.echo(f"  warning      {', '.join(late)} is still replaying its log: {hint}")
+    if unavailable:
+        click.echo(f"  warning      {unavailable} devices are unavailable: {hint}")
+    if not_ready:
+        click.echo(f"  warning      {', '.join(not_ready)} is still replaying its log: {hint}")
     if warning := shared_disk_warning(installation):
         click.echo(f"  warning      {warning}")
 
@@ -420,9 +420,9 @@ def check_same_devices(installation: Installation, devices: tuple[str, ...]) -> 
 def explicit_options() -> dict[str, object]:
     """Return the options that were given explicitly on the command line."""
     context = click.get_current_context()
-    line = click.core.ParameterSource.COMMANDLINE
+    from_command_line = click.core.ParameterSource.COMMANDLINE
     parameters = context.params.items()
-    return {name: value for name, value in parameters if context.get_parameter_source(name) is line}
+    return {name: value for name, value in parameters if context.get_parameter_source(name) is from_command_line}
 
 
 def check_same_settings(config: Config, cli_options: Mapping[str, object]) -> None:
@@ -483,10 +483,10 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     make_directory(installation.policy)  # Created empty, for the operator's policy files.
     # The keys must exist before any daemon reads them.
     keyring.create(installation.keys, RealEnv())
-    is_member, is_keeper = (
+    is_member, is_primary = (
         (installation.identity / name).exists() for name in (ROSTER, AUTHORITY_KEY)
     )
-    if is_keeper or not is_member:  # Other nodes receive the object keys when they join.
+    if is_primary or not is_member:  # Other nodes receive the object keys when they join.
         keyring.create(installation.object_keys, RealEnv())
     device_cluster_record.adopt_newer(installation)
     reader, writer = os.pipe()
@@ -494,12 +494,12 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     arguments = ["--data", str(installation.data), "--ready-fd", str(writer)]
     if not detach:
         arguments += ["--with-parent", str(os.getpid())]
-    with log_path.open("ab") as sink:
+    with log_path.open("ab") as log_file:
         process = subprocess.Popen(
             [sys.executable, "-m", "cli.supervisor", *arguments],
             stdin=subprocess.DEVNULL,
-            stdout=sink,
-            stderr=sink,
+            stdout=log_file,
+            stderr=log_file,
             pass_fds=(writer,),
             cwd="/",
             start_new_session=True,
@@ -588,10 +588,10 @@ def command_line_for(installation: Installation) -> Callable[[str], str]:
         if installation.data == default_data()
         else f" --data {shlex.quote(str(installation.data))}"
     )
-    of_root = "sudo " if "SUDO_USER" in os.environ and not os.geteuid() else ""
+    sudo_prefix = "sudo " if "SUDO_USER" in os.environ and not os.geteuid() else ""
 
     def called(subcommand: str) -> str:
-        owners = subcommand == "env" and installation.data.stat().st_uid
-        return f"{'' if owners else of_root}{shlex.quote(name)} {subcommand}{data}"
+        is_user_owned = subcommand == "env" and installation.data.stat().st_uid
+        return f"{'' if is_user_owned else sudo_prefix}{shlex.quote(name)} {subcommand}{data}"
 
     return called

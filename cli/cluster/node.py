@@ -69,12 +69,12 @@ def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
     from noded import primary
 
     installation = Installation(data)
-    roster = primary.membership_of(installation)
-    if installation.config().node == roster.keeper:
+    membership = primary.membership_of(installation)
+    if installation.config().node == membership.keeper:
         text = primary.create_token(installation, RealEnv().wall_us(), valid_minutes * 60)
     else:
-        text = asyncio.run(request_join_token(installation, roster, valid_minutes * 60))
-    address = primary_address(roster)
+        text = asyncio.run(request_join_token(installation, membership, valid_minutes * 60))
+    address = primary_address(membership)
     if as_json:
         click.echo(json.dumps({"token": text, "address": address, "minutes": valid_minutes}))
         return
@@ -82,18 +82,18 @@ def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
     click.echo(f"  ringstack node join {address} --token {text}")
 
 
-def primary_address(roster: Membership) -> str:
+def primary_address(membership: Membership) -> str:
     """Return the HOST:PORT of the primary node."""
-    member = roster.member(roster.keeper)
+    member = membership.member(membership.keeper)
     assert member is not None
     return member.address.removeprefix("tls:")
 
 
-async def request_join_token(installation: Installation, roster: Membership, valid_s: int) -> str:
+async def request_join_token(installation: Installation, membership: Membership, valid_s: int) -> str:
     """Request a join token from the primary node, authenticating as a cluster node."""
     link = Link(
         RealEnv(),
-        f"tls:{primary_address(roster)}",
+        f"tls:{primary_address(membership)}",
         installation.secrets().cluster_key,
         trust=Trust(installation.identity),
     )
@@ -183,8 +183,8 @@ def join(
     )
     check_cluster_listen(cluster_listen)
     check_ports_free(config.listen, config.object_port, config.api_port)
-    written = (installation.identity, installation.ring, installation.keys.parent)
-    new_directories = [directory for directory in written if not directory.exists()]
+    directories = (installation.identity, installation.ring, installation.keys.parent)
+    new_directories = [directory for directory in directories if not directory.exists()]
     try:
         become_member(installation, config, address.removeprefix("tls:"), token_text, paths)
     except BaseException:
@@ -205,10 +205,10 @@ def join(
         start(installation, detach=True)
         print_ready(installation, began)
     click.echo("Next, on the primary node: ringstack ring plan, then apply.")
-    roster = Trust(installation.identity).roster()
-    if len(roster.members) == 2:
+    membership = Trust(installation.identity).roster()
+    if len(membership.members) == 2:
         click.echo(
-            f"With two nodes, the cloud still stops when {roster.keeper} is down. With "
+            f"With two nodes, the cloud still stops when {membership.keeper} is down. With "
             "three, any one node can be down."
         )
 
@@ -229,12 +229,12 @@ def become_member(
     fingerprint, secret = decode_token(token_text)
     make_directory(installation.data)
     installation.data.chmod(0o700)
-    public = certificate_authority.ensure_node_key(installation.identity)
+    public_key = certificate_authority.ensure_node_key(installation.identity)
     assert config.cluster_listen is not None
-    application = wire.JoinRequest(
+    request = wire.JoinRequest(
         secret,
         Member(config.node, f"tls:{config.cluster_listen}", config.zone, config.ring_region),
-        public,
+        public_key,
         tuple(str(path) for path in paths),
         config.objectd_count,
         config.plain_links,
@@ -243,14 +243,14 @@ def become_member(
 
     async def ask_to_join() -> tuple[bytes, wire.JoinResponse]:
         pem = await join_client.fetch_authority(address, fingerprint, wait_s=STARTING_S)
-        return pem, await join_client.join(address, pem, application)
+        return pem, await join_client.join(address, pem, request)
 
-    pem, welcome = asyncio.run(ask_to_join())
-    store_join_response(installation, config, pem, welcome)
+    pem, response = asyncio.run(ask_to_join())
+    store_join_response(installation, config, pem, response)
 
 
 def store_join_response(
-    installation: Installation, config: Config, pem: bytes, welcome: wire.JoinResponse
+    installation: Installation, config: Config, pem: bytes, response: wire.JoinResponse
 ) -> None:
     """Store the primary node's join response, writing the settings last.
 
@@ -261,33 +261,33 @@ def store_join_response(
     from noded import certificate_authority as authority
     from ring.file import decode_epoch
 
-    if welcome.data_format != DATA_FORMAT:
-        raise Refused("OtherDataFormat", describe_mismatch("the cluster", welcome.data_format))
+    if response.data_format != DATA_FORMAT:
+        raise Refused("OtherDataFormat", describe_mismatch("the cluster", response.data_format))
     for directory in (installation.run, installation.logs, installation.ring):
         make_directory(directory)
-    authority.store_certificate(installation.identity, welcome.certificate, pem)
-    authority.verify(pem, welcome.roster)
-    write_durably(installation.identity / ROSTER, welcome.roster)
-    RingStore(installation.ring).write(decode_epoch(welcome.ring, "the primary node's ring"))
-    for name, key in welcome.keys.items():
+    authority.store_certificate(installation.identity, response.certificate, pem)
+    authority.verify(pem, response.roster)
+    write_durably(installation.identity / ROSTER, response.roster)
+    RingStore(installation.ring).write(decode_epoch(response.ring, "the primary node's ring"))
+    for name, key in response.keys.items():
         if not KEY_FILE.match(name):
             raise Corrupt("BadKeyName", f"the primary node has a key file named {name!r}")
         make_directory((installation.data / "keys" / name).parent)
         write_durably(installation.data / "keys" / name, key)
     without = set(config.without)
-    if not welcome.database and is_remote_loopback(welcome.identity, config):
+    if not response.database and is_remote_loopback(response.identity, config):
         without.add(compute_prerequisites.COMPUTE)
     installation.write(
         msgspec.structs.replace(
             config,
-            installation=welcome.installation,
-            region=welcome.region,
-            domains=welcome.domains,
-            database=welcome.database,
-            identity="" if welcome.database else welcome.identity,
+            installation=response.installation,
+            region=response.region,
+            domains=response.domains,
+            database=response.database,
+            identity="" if response.database else response.identity,
             without=tuple(sorted(without)),
         ),
-        msgspec.json.decode(welcome.secrets, type=Secrets),
+        msgspec.json.decode(response.secrets, type=Secrets),
     )
 
 
@@ -306,18 +306,18 @@ def list_(data: Path, *, as_json: bool) -> None:
     from noded.primary import membership_of
 
     installation = Installation(data)
-    roster = membership_of(installation)
-    rows = asyncio.run(node_statuses(RealEnv(), installation, roster))
+    membership = membership_of(installation)
+    rows = asyncio.run(node_statuses(RealEnv(), installation, membership))
     if as_json:
-        click.echo(json.dumps({"version": roster.version, "nodes": rows}, indent=2))
+        click.echo(json.dumps({"version": membership.version, "nodes": rows}, indent=2))
         return
-    wide = max(len("node"), *(len(row["name"]) for row in rows))
-    click.echo(f"{'node':<{wide}}  {'address':<24} {'region':>6} {'zone':>5} {'devices':>7}  state")
+    width = max(len("node"), *(len(row["name"]) for row in rows))
+    click.echo(f"{'node':<{width}}  {'address':<24} {'region':>6} {'zone':>5} {'devices':>7}  state")
     for row in rows:
         state = f"ring {row['ring']}" if row["up"] else "unreachable"
         role = ", primary" if row["keeper"] else ", lost" if row["lost"] else ""
         click.echo(
-            f"{row['name']:<{wide}}  {row['address']:<24} {row['region']:>6} {row['zone']:>5} "
+            f"{row['name']:<{width}}  {row['address']:<24} {row['region']:>6} {row['zone']:>5} "
             f"{row['devices']:>7}  {state}{role}"
         )
 
@@ -330,15 +330,15 @@ def repair(data: Path, *, as_json: bool) -> None:
     from noded.primary import membership_of
 
     installation = Installation(data)
-    silent = asyncio.run(repair_now(installation, membership_of(installation)))
+    unreachable = asyncio.run(repair_now(installation, membership_of(installation)))
     if as_json:
-        click.echo(json.dumps({"silent": silent}))
+        click.echo(json.dumps({"silent": unreachable}))
         return
-    for name in silent:
+    for name in unreachable:
         click.echo(f"node {name} is unreachable")
 
 
-async def repair_now(installation: Installation, roster: Membership) -> list[str]:
+async def repair_now(installation: Installation, membership: Membership) -> list[str]:
     """Request a repair on every node and return the names of the unresponsive ones."""
     env, trust = RealEnv(), Trust(installation.identity)
     key = installation.secrets().cluster_key
@@ -355,18 +355,18 @@ async def repair_now(installation: Installation, roster: Membership) -> list[str
             link.close()
         return None
 
-    answers = await asyncio.gather(*(request_repair(member) for member in roster.members))
-    return [name for name in answers if name is not None]
+    results = await asyncio.gather(*(request_repair(member) for member in membership.members))
+    return [name for name in results if name is not None]
 
 
 def is_reachable(installation: Installation, name: str) -> bool:
     """Return True if the daemon of the named node is reachable from here."""
     from noded.primary import membership_of
 
-    roster = membership_of(installation)
-    members = tuple(member for member in roster.members if member.name == name)
-    alone = msgspec.structs.replace(roster, members=members)
-    return any(row["up"] for row in asyncio.run(node_statuses(RealEnv(), installation, alone)))
+    membership = membership_of(installation)
+    members = tuple(member for member in membership.members if member.name == name)
+    single_member = msgspec.structs.replace(membership, members=members)
+    return any(row["up"] for row in asyncio.run(node_statuses(RealEnv(), installation, single_member)))
 
 
 async def servers_on(installation: Installation, name: str) -> list[str]:
@@ -436,14 +436,14 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
     # Raises for an unknown node and for the primary node.
     keeper.membership_of(installation).without(name)
     was_lost = any(device.node == name for device in RingStore(installation.ring).draft().lost)
-    left = check_servers(installation, name, lost=lost or was_lost)
+    server_notice = check_servers(installation, name, lost=lost or was_lost)
     doubtful = rebalance.query_quorum(installation).doubtful if lost else set()
     staged = keeper.remove(
         installation, name, lost=lost, accept_loss=accept_loss, doubtful=doubtful
     )
     removed = keeper.membership_of(installation).member(name) is None
-    if left:
-        click.echo(f"Note: {left}.", err=True)
+    if server_notice:
+        click.echo(f"Note: {server_notice}.", err=True)
     if as_json:
         click.echo(json.dumps({"removed": name, "staged_devices": staged, "for_good": removed}))
         return

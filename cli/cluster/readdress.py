@@ -73,8 +73,8 @@ def apply_new_address(installation: Installation) -> None:
 
     The function is safe to interrupt and repeat.
     """
-    note = installation.data / IN_PROGRESS
-    if not note.exists():
+    marker = installation.data / IN_PROGRESS
+    if not marker.exists():
         return
     from noded import primary
 
@@ -87,7 +87,7 @@ def apply_new_address(installation: Installation) -> None:
             store.write_draft(store.draft().readdressed(addresses))
             if any(device.address != addresses[device.id] for device in current.devices):
                 store.publish(current.readdressed(addresses))
-        note.unlink()
+        marker.unlink()
 
 
 def _addresses(installation: Installation, config: Config, epoch: Epoch) -> dict[int, str]:
@@ -96,11 +96,11 @@ def _addresses(installation: Installation, config: Config, epoch: Epoch) -> dict
     Raises:
         Refused: No valid address can be assigned.
     """
-    fresh: list[Device] = []
+    readdressed: list[Device] = []
     for device in epoch.devices:
-        address = next_address(installation.listens(config), fresh, config.objectd_count)
-        fresh.append(dataclasses.replace(device, address=address))
-    return {device.id: device.address for device in fresh}
+        address = next_address(installation.listens(config), readdressed, config.objectd_count)
+        readdressed.append(dataclasses.replace(device, address=address))
+    return {device.id: device.address for device in readdressed}
 
 
 def check_cluster_listen(address: str) -> None:
@@ -129,8 +129,8 @@ def readdress(installation: Installation, address: str) -> None:
         Unavailable: The primary node does not respond.
     """
     config, trust = installation.config(), Trust(installation.identity)
-    roster = trust.roster()
-    primary_member = roster.member(roster.keeper)
+    membership = trust.roster()
+    primary_member = membership.member(membership.keeper)
     if primary_member is None or primary_member.name == config.node:
         raise Conflict(
             "Keeper",
@@ -165,17 +165,17 @@ async def _send_readdress(
 
 def check_addresses(config: Config) -> None:
     """Raise Conflict, with a remedy, if a configured address is not on this machine."""
-    places = {"--listen ADDRESS": config.listen}
+    hosts_by_option = {"--listen ADDRESS": config.listen}
     if config.cluster_listen is not None:
-        places["--cluster-listen ADDRESS:PORT"] = split_host(config.cluster_listen)[0]
-    gone = {option: host for option, host in places.items() if not _is_here(host)}
-    if gone:
+        hosts_by_option["--cluster-listen ADDRESS:PORT"] = split_host(config.cluster_listen)[0]
+    missing = {option: host for option, host in hosts_by_option.items() if not _is_here(host)}
+    if missing:
         raise Conflict(
             "NoAddress",
             (
                 "this machine no longer has the address "
-                f"{', '.join(sorted(set(gone.values())))}: start with the new address "
-                f"(`ringstack up {' '.join(gone)}`)"
+                f"{', '.join(sorted(set(missing.values())))}: start with the new address "
+                f"(`ringstack up {' '.join(missing)}`)"
             ),
         )
 

@@ -79,19 +79,19 @@ def follow(data: Path, goal: Goal) -> bool:
         cluster = connect(installation, RealEnv(), background=True)
         try:
             await cluster.wait_up(LINKS_UP_S)
-            watch = RebalanceMonitor(store, cluster)
+            monitor = RebalanceMonitor(store, cluster)
             last_printed = 0.0
             while True:
-                stand = await watch.progress()
-                if stand is None:
+                progress = await monitor.progress()
+                if progress is None:
                     return
                 if installation.supervisor_pid() is None:
                     raise Unavailable(
                         "NotRunning",
                         "the cloud is not running; rebalancing resumes after `ringstack up`",
                     )
-                text = describe(stand, paused=store.throttle().paused)
-                done = max(0, goal.planned_parts - stand.left_parts)
+                text = describe(progress, paused=store.throttle().paused)
+                done = max(0, goal.planned_parts - progress.left_parts)
                 bar.update(task, completed=done, text=text)
                 if plain and time.monotonic() - last_printed > QUIET_LINE_EVERY_S:
                     last_printed = time.monotonic()
@@ -108,54 +108,54 @@ def follow(data: Path, goal: Goal) -> bool:
     return True
 
 
-def describe(stand: RebalanceProgress, *, paused: bool) -> str:
+def describe(progress: RebalanceProgress, *, paused: bool) -> str:
     """Format rebalance progress as one line."""
     if paused:
-        return f"paused; {format_bytes(stand.left_bytes)} left"
-    if stand.awaited:
+        return f"paused; {format_bytes(progress.left_bytes)} left"
+    if progress.awaited:
         names = ", ".join(
-            f"{device.name} ({device.path} on {device.node})" for device in stand.awaited
+            f"{device.name} ({device.path} on {device.node})" for device in progress.awaited
         )
         return (
             f"no response from {names}: run `ringstack doctor` there, or roll back with "
             "`ringstack ring abort`"
         )
-    phase = "index ranges are catching up; " if stand.joint else ""
-    until = "" if stand.left_s is None else f", about {duration(stand.left_s)}"
-    rate = f" at {format_bytes(round(stand.rate_bytes_s))}/s" if stand.rate_bytes_s else ""
-    return f"{phase}{format_bytes(stand.left_bytes)} left{rate}{until}"
+    phase = "index ranges are catching up; " if progress.joint else ""
+    eta = "" if progress.left_s is None else f", about {duration(progress.left_s)}"
+    rate = f" at {format_bytes(round(progress.rate_bytes_s))}/s" if progress.rate_bytes_s else ""
+    return f"{phase}{format_bytes(progress.left_bytes)} left{rate}{eta}"
 
 
-def show_health(report: dict[str, Any], say: Callable[[str], None]) -> None:
+def show_health(report: dict[str, Any], echo: Callable[[str], None]) -> None:
     """Print a health report: missing replicas, their cause and the expected repair."""
     if not report["running"]:
-        say("The cloud is not running.")
+        echo("The cloud is not running.")
         return
     for name in report["silent"]:
-        say(f"Device {name} is unreachable: its data has one replica fewer until it returns.")
+        echo(f"Device {name} is unreachable: its data has one replica fewer until it returns.")
     for name in report["failed"]:
-        say(
+        echo(
             f"Device {name} rejects writes, so handoff devices are in use: its disk has "
             "failed or was removed; see `ringstack doctor`."
         )
     for name in report["learning"]:
-        say(
+        echo(
             f"Device {name} may have lost records: it is excluded from quorums until it "
             "has recovered them from all other replicas."
         )
     for row in report["lagging"]:
         size = format_bytes(row["missing_bytes"])
-        say(
+        echo(
             f"Device {row['device']} is missing {row['missing']} pieces or ranges "
             f"({size}): repair will copy them."
         )
     if report["replicated_in_s"]:
         rate = format_bytes(report["repair_bytes_s"])
-        say(f"At {rate}/s that takes about {duration(report['replicated_in_s'])}.")
+        echo(f"At {rate}/s that takes about {duration(report['replicated_in_s'])}.")
     if report["stray_pieces"] or report["stray_registers"]:
-        say(
+        echo(
             f"{report['stray_pieces']} pieces ({format_bytes(report['stray_bytes'])}) and "
             f"{report['stray_registers']} registers are waiting to move to other devices."
         )
     if report["replicated"]:
-        say("All data is correctly placed and fully replicated.")
+        echo("All data is correctly placed and fully replicated.")

@@ -27,16 +27,16 @@ def check_rename(installation: Installation, new_config: Config) -> None:
     """Raise Conflict or Refused unless the node can take the new name and zone."""
     config, store = installation.config(), RingStore(installation.ring)
     check_member(Member(new_config.node, "tls:any:1", new_config.zone, new_config.ring_region))
-    roster = (
+    membership = (
         primary.membership_of(installation) if (installation.identity / ROSTER).exists() else None
     )
     current = store.current()
-    others = current is None or any(device.node != config.node for device in current.devices)
-    if current is None or others or (roster is not None and len(roster.members) > 1):
+    has_other_nodes = current is None or any(device.node != config.node for device in current.devices)
+    if current is None or has_other_nodes or (membership is not None and len(membership.members) > 1):
         raise Conflict(
             "NotAlone", "the node name and zone cannot change, because other nodes depend on them"
         )
-    if roster is not None and new_config.node in roster.removed:
+    if membership is not None and new_config.node in membership.removed:
         raise Conflict("NodeRemoved", f"node {new_config.node} was removed: choose another name")
     newer_record = device_cluster_record.device_in_newer_ring(installation)
     if newer_record is not None and (newer_record.node, newer_record.zone) != (
@@ -82,8 +82,8 @@ def apply_rename(installation: Installation, database: str = "") -> None:
     `database` is the new database URL, if it has changed. The function is safe to interrupt and
     repeat.
     """
-    note, config = installation.data / RENAMING, installation.config()
-    name, zone = msgspec.json.decode(note.read_bytes(), type=tuple[str, int])
+    marker, config = installation.data / RENAMING, installation.config()
+    name, zone = msgspec.json.decode(marker.read_bytes(), type=tuple[str, int])
 
     def renamed(devices: tuple[Device, ...]) -> tuple[Device, ...]:
         return tuple(
@@ -105,7 +105,7 @@ def apply_rename(installation: Installation, database: str = "") -> None:
     if name != config.node:
         url = database or config.database
         _in_database(installation, url, lambda db: rename_host.rename(db, name, config.node))
-    note.unlink()
+    marker.unlink()
 
 
 def _in_database(

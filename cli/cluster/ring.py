@@ -97,13 +97,13 @@ def parse_policy(number: int, spec: str) -> Policy:
     Policy number 0 is the default.
     """
     name, _, rest = spec.partition(":")
-    kind, _, shape = rest.partition(":")
+    kind, _, parameters = rest.partition(":")
     try:
         if kind == "replicated":
-            replicas = int(shape)
+            replicas = int(parameters)
             return Policy(number, name, kind, replicas=replicas, is_default=number == 0)
         if kind == "erasure":
-            numbers, _, codec = shape.partition(":")
+            numbers, _, codec = parameters.partition(":")
             data, parity = map(int, numbers.split("+"))
             return Policy(
                 number,
@@ -306,8 +306,8 @@ def replace(data: Path, *, device: str, accept_loss: bool) -> None:
     from cli.cluster import rebalance
 
     installation = Installation(data)
-    voices = rebalance.query_quorum(installation)
-    number = ring_change.replace_device(installation, device, voices, accept_loss=accept_loss)
+    quorum = rebalance.query_quorum(installation)
+    number = ring_change.replace_device(installation, device, quorum, accept_loss=accept_loss)
     click.echo(f"Staged device {number} to replace {device}; see ringstack ring plan.")
 
 

@@ -112,8 +112,8 @@ def show_location(epoch: Epoch, subject: str, location: Location) -> None:
     table = _table("role", "device", "region", "zone", "node", "path")
     for replica, device in enumerate(location.primaries):
         table.add_row(f"primary {replica}", *_device_cells(device))
-    for turn, device in enumerate(location.handoffs):
-        table.add_row(f"handoff {turn}", *_device_cells(device))
+    for index, device in enumerate(location.handoffs):
+        table.add_row(f"handoff {index}", *_device_cells(device))
     _print(table)
 
 

@@ -107,20 +107,20 @@ async def _wait(
     console = Console(stderr=True)
     with Progress(*columns, TimeRemainingColumn(), console=console, disable=not bar) as progress:
         bars = {t.device: progress.add_task(names[t.device], total=1.0) for t in targets}
-        left = list(targets)
-        while left:
+        pending = list(targets)
+        while pending:
             await asyncio.sleep(POLL_S)
-            for target in list(left):
+            for target in list(pending):
                 status = await _status(target)
                 done = status.scrub_rounds > before[target.device].scrub_rounds
                 progress.update(bars[target.device], completed=1.0 if done else status.scrubbed)
                 if done:
-                    left.remove(target)
+                    pending.remove(target)
 
 
-async def _wait_for_repair(targets: list[Target], patience_s: float = 30.0) -> None:
-    """Wait up to `patience_s` seconds for repair to replace the damaged records."""
-    deadline = asyncio.get_running_loop().time() + patience_s
+async def _wait_for_repair(targets: list[Target], timeout_s: float = 30.0) -> None:
+    """Wait up to `timeout_s` seconds for repair to replace the damaged records."""
+    deadline = asyncio.get_running_loop().time() + timeout_s
     while asyncio.get_running_loop().time() < deadline:
         if not any([(await _status(target)).damaged for target in targets]):
             return

@@ -36,8 +36,8 @@ def sweep(data: Path, *, as_json: bool) -> None:
         summary = {"tombstones": reclaimed._asdict(), "orphans": swept._asdict()}
         click.echo(json.dumps(summary, indent=2))
     else:
-        away = "" if reclaimed.complete else "; some replicas are unreachable, or ranges are moving"
-        click.echo(f"{reclaimed.names:,} tombstones reclaimed{away}")
+        caveat = "" if reclaimed.complete else "; some replicas are unreachable, or ranges are moving"
+        click.echo(f"{reclaimed.names:,} tombstones reclaimed{caveat}")
         if swept.problem:
             click.echo(f"pass {swept.generation} is postponed: {swept.problem}")
         else:
@@ -54,8 +54,8 @@ async def _sweep(installation: Installation) -> tuple[Reclaimed, Swept]:
         await cluster.wait_up(RESPONSE_TIMEOUT_S)
         if not any(target.link.up for target in cluster.targets):
             raise Unavailable("Down", "no device is reachable; start the cloud with `ringstack up`")
-        pace = Throttle(RATE_BYTES_S)
-        reclaimed = await Tombstones(cluster, pace).one_pass()
-        return reclaimed, await Orphans(cluster, pace).one_pass()
+        throttle = Throttle(RATE_BYTES_S)
+        reclaimed = await Tombstones(cluster, throttle).one_pass()
+        return reclaimed, await Orphans(cluster, throttle).one_pass()
     finally:
         cluster.close()

@@ -45,9 +45,9 @@ def why() -> None:
 def of_object(data: Path, *, as_json: bool, account: str | None, container: str, name: str) -> None:
     """Explain the placement of object NAME in CONTAINER."""
     installation = Installation(data)
-    where = ObjectName(account or installation.secrets().account, container, name)
+    object_name = ObjectName(account or installation.secrets().account, container, name)
     paused = RingStore(installation.ring).throttle().paused
-    report = query_cluster(installation, lambda cluster: explain(cluster, where, paused=paused))
+    report = query_cluster(installation, lambda cluster: explain(cluster, object_name, paused=paused))
     if report is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
     if as_json:
@@ -141,11 +141,11 @@ async def _id_of(installation: Installation, name: str) -> str:
 
 def show(report: dict[str, Any]) -> None:
     """Print an object placement report."""
-    where, register = report["object"], report["register"]
+    object_name, register = report["object"], report["register"]
     if report["exists"]:
-        click.echo(f"{where}: {report['size']} bytes, policy {report['policy']}")
+        click.echo(f"{object_name}: {report['size']} bytes, policy {report['policy']}")
     else:
-        click.echo(f"{where}: there is no such object (showing the placement for this name)")
+        click.echo(f"{object_name}: there is no such object (showing the placement for this name)")
     moving = ", moving" if report["joint"] else ""
     click.echo(
         f"register: partition {register['partition']} of epoch {report['epoch']}, "

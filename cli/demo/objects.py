@@ -220,7 +220,7 @@ async def show(installation: Installation, values: Mapping[str, str], tree: Path
         raise Refused("EmptyTree", f"there are no files in {tree}")
     total = sum(item.size for item in items)
     click.echo(f"\nStoring {len(items)} files, {total / 1e6:.0f} MB of {tree} through S3")
-    tally = DemoStats()
+    stats = DemoStats()
     s3 = S3Client(
         values["AWS_ENDPOINT_URL"],
         values["AWS_ACCESS_KEY_ID"],
@@ -228,16 +228,16 @@ async def show(installation: Installation, values: Mapping[str, str], tree: Path
         values["AWS_DEFAULT_REGION"],
     )
     async with s3:
-        (await send_with_retries(lambda: s3.create_container(BUCKET), tally)).expect()
-        await store_all(s3, items, installation, tally)
+        (await send_with_retries(lambda: s3.create_container(BUCKET), stats)).expect()
+        await store_all(s3, items, installation, stats)
     async with SwiftClient.of(values) as swift:
-        different = await compare_all(swift, items, tally)
-    summary(items, tally, different)
+        different = await compare_all(swift, items, stats)
+    summary(items, stats, different)
     if different:
         raise Corrupt("Different", f"{len(different)} files differ, the first is {different[0]}")
 
 
-async def send_with_retries(send: Callable[[], Awaitable[Response]], tally: DemoStats) -> Response:
+async def send_with_retries(send: Callable[[], Awaitable[Response]], stats: DemoStats) -> Response:
     """Send a request, retrying on 5xx responses and connection errors."""
     for _ in range(TRIES):
         try:
@@ -246,26 +246,26 @@ async def send_with_retries(send: Callable[[], Awaitable[Response]], tally: Demo
                 return response
         except (Failed, OSError):
             pass  # The connection failed, so retry.
-        tally.retries += 1
+        stats.retries += 1
         await asyncio.sleep(RETRY_S)
     return await send()
 
 
 async def store_all(
-    s3: S3Client, items: list[Item], installation: Installation, tally: DemoStats
+    s3: S3Client, items: list[Item], installation: Installation, stats: DemoStats
 ) -> None:
     """Upload all files, and kill a storage node halfway through."""
     half = sum(item.size for item in items) / 2
 
     async def put(item: Item) -> None:
         body = item.path.read_bytes()
-        (await send_with_retries(lambda: s3.put(BUCKET, item.name, body), tally)).expect()
+        (await send_with_retries(lambda: s3.put(BUCKET, item.name, body), stats)).expect()
 
     def progress(done: float) -> None:
-        if done >= half and not tally.killed:
-            tally.killed = kill_storage_node(installation)
+        if done >= half and not stats.killed:
+            stats.killed = kill_storage_node(installation)
 
-    await run_all("stored  ", items, put, progress, tally)
+    await run_all("stored  ", items, put, progress, stats)
 
 
 def kill_storage_node(installation: Installation) -> str:
@@ -275,25 +275,25 @@ def kill_storage_node(installation: Installation) -> str:
     return str(row["name"])
 
 
-async def compare_all(swift: SwiftClient, items: list[Item], tally: DemoStats) -> list[str]:
+async def compare_all(swift: SwiftClient, items: list[Item], stats: DemoStats) -> list[str]:
     """Download and compare all files, and return the names of those that differ."""
     different: list[str] = []
 
     async def get(item: Item) -> None:
-        response = await send_with_retries(lambda: swift.get(BUCKET, item.name), tally)
+        response = await send_with_retries(lambda: swift.get(BUCKET, item.name), stats)
         if response.status != 200 or response.body != item.path.read_bytes():
             different.append(item.name)
 
-    await run_all("compared", items, get, None, tally)
+    await run_all("compared", items, get, None, stats)
     return different
 
 
 async def run_all(
     verb: str,
     items: list[Item],
-    work: Callable[[Item], Awaitable[None]],
-    watch: Callable[[float], None] | None,
-    tally: DemoStats,
+    action: Callable[[Item], Awaitable[None]],
+    on_progress: Callable[[float], None] | None,
+    stats: DemoStats,
 ) -> None:
     """Process the files, AT_ONCE at a time, with a progress bar on a terminal."""
     console = Console()
@@ -314,24 +314,24 @@ async def run_all(
         async def worker() -> None:
             nonlocal done
             for item in queue:
-                await work(item)
+                await action(item)
                 done += item.size
                 bar.update(task, advance=item.size)
-                if watch is not None:
-                    watch(done)
+                if on_progress is not None:
+                    on_progress(done)
 
         await asyncio.gather(*(worker() for _ in range(AT_ONCE)))
-    tally.seconds[verb] = time.monotonic() - began
+    stats.seconds[verb] = time.monotonic() - began
 
 
-def summary(items: list[Item], tally: DemoStats, different: list[str]) -> None:
+def summary(items: list[Item], stats: DemoStats, different: list[str]) -> None:
     """Print the demo's results and throughput."""
     total = sum(item.size for item in items)
-    for verb, seconds in tally.seconds.items():
+    for verb, seconds in stats.seconds.items():
         click.echo(
             f"  {verb}  {len(items)} files in {seconds:.1f} s: "
             f"{len(items) / seconds:.0f} files/s, {total / seconds / 1e6:.0f} MB/s"
         )
-    click.echo(f"  killed    {tally.killed} halfway; {tally.retries} requests were retried")
-    verdict = "all data matches" if not different else f"{len(different)} files differ"
-    click.echo(f"  result    {verdict}; list the files with: aws s3 ls s3://{BUCKET}\n")
+    click.echo(f"  killed    {stats.killed} halfway; {stats.retries} requests were retried")
+    outcome = "all data matches" if not different else f"{len(different)} files differ"
+    click.echo(f"  result    {outcome}; list the files with: aws s3 ls s3://{BUCKET}\n")

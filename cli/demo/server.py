@@ -42,7 +42,7 @@ def step(title: str) -> Iterator[None]:
     click.echo(f"  {title:<58} {time.monotonic() - began:6.2f} s")
 
 
-async def show_server(installation: Installation, picture: Path) -> None:
+async def show_server(installation: Installation, screenshot_path: Path) -> None:
     """Run the server demo and then delete its resources.
 
     Raises:
@@ -54,7 +54,7 @@ async def show_server(installation: Installation, picture: Path) -> None:
     with tempfile.TemporaryDirectory() as directory:
         demo = Demo(installation, cloud, Path(directory))
         try:
-            await demo.run(picture)
+            await demo.run(screenshot_path)
         finally:
             await demo.remove()
 
@@ -69,7 +69,7 @@ class Demo:
         self._created: list[str] = []  # API paths to delete, in reverse order.
         self._address = ""
 
-    async def run(self, picture: Path) -> None:
+    async def run(self, screenshot_path: Path) -> None:
         """Run all steps of the server demo."""
         with step("compute host is up"):
             host = self._installation.config().node
@@ -91,8 +91,8 @@ class Demo:
             await self._ssh("echo ringstack > /mnt/greeting && sync && cat /mnt/greeting")
         with step("volume snapshotted"):
             await self._snapshot(volume_id)
-        with step(f"screen saved to {picture}"):
-            await self._save_screen(server["id"], picture)
+        with step(f"screen saved to {screenshot_path}"):
+            await self._save_screen(server["id"], screenshot_path)
 
     async def _create(self) -> Body:
         pair = {"keypair": {"name": f"{NAME}-{os.getpid()}"}}
@@ -210,11 +210,11 @@ class Demo:
 
         await until(done, "snapshot creation", STEP_S)
 
-    async def _save_screen(self, server_id: str, picture: Path) -> None:
+    async def _save_screen(self, server_id: str, screenshot_path: Path) -> None:
         """Fetch a screenshot from the host's agent and save it."""
         agents = HostDaemons(RealEnv(), self._installation)
         screen = await agents.screenshot(self._installation.config().node, server_id)
-        await asyncio.to_thread(picture.write_bytes, screen)
+        await asyncio.to_thread(screenshot_path.write_bytes, screen)
 
     async def remove(self) -> None:
         """Delete all created resources, newest first."""

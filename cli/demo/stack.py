@@ -86,29 +86,29 @@ def _server(number: int) -> dict[str, Any]:
     return resources
 
 
-def _of(kind: str, **properties: Any) -> dict[str, Any]:
-    return {"type": kind, "properties": properties}
+def _of(resource_type: str, **properties: Any) -> dict[str, Any]:
+    return {"type": resource_type, "properties": properties}
 
 
 def _get(name: str) -> dict[str, str]:
     return {"get_resource": name}
 
 
-def format_graph(needs: Mapping[str, set[str]]) -> list[str]:
+def format_graph(dependencies: Mapping[str, set[str]]) -> list[str]:
     """Format a dependency graph, with one line per batch of concurrent resources.
 
     Each resource is followed by its dependencies.
     """
-    order = graphlib.TopologicalSorter(needs)
+    order = graphlib.TopologicalSorter(dependencies)
     order.prepare()
     lines: list[str] = []
     while ready := sorted(order.get_ready()):
         order.done(*ready)
         labels = (
-            f"{name} ({', '.join(sorted(needs[name]))})" if needs[name] else name for name in ready
+            f"{name} ({', '.join(sorted(dependencies[name]))})" if dependencies[name] else name for name in ready
         )
         lines.append(f"{'   ' if lines else ''}{' · '.join(labels)}")
-    return [f"{'└─ ' if at else ''}{line.strip()}" for at, line in enumerate(lines)]
+    return [f"{'└─ ' if index else ''}{line.strip()}" for index, line in enumerate(lines)]
 
 
 async def show_stack(installation: Installation) -> None:
@@ -138,11 +138,11 @@ class StackDemo:
     async def run(self) -> None:
         """Run all steps of the stack demo."""
         stack_template = template()
-        needs = ResolvedTemplate(StackDefinition(stack_template), FACTS).dependencies
+        dependencies = ResolvedTemplate(StackDefinition(stack_template), FACTS).dependencies
         click.echo(
-            f"\nTwo web servers from one template: {len(needs)} resources and their dependencies"
+            f"\nTwo web servers from one template: {len(dependencies)} resources and their dependencies"
         )
-        for line in format_graph(needs):
+        for line in format_graph(dependencies):
             click.echo(f"  {line}")
         with step("stack created, both guests signaled success"):
             body = {"stack_name": self._name, "template": stack_template}
@@ -154,14 +154,14 @@ class StackDemo:
                 await self._page(output["output_value"])
         change = {"template": stack_template, "parameters": {"disk_gb": 2}}
         preview = await self._cloud.call("PUT", f"{self._path}/preview", change)
-        names = {
-            how: len(changed_resources)
-            for how, changed_resources in preview["resource_changes"].items()
+        change_counts = {
+            change_type: len(changed_resources)
+            for change_type, changed_resources in preview["resource_changes"].items()
             if changed_resources
         }
         click.echo(
             "  update preview for larger disks: "
-            f"{', '.join((f'{n} {how}' for how, n in names.items()))}"
+            f"{', '.join((f'{n} {change_type}' for change_type, n in change_counts.items()))}"
         )
         with step("volumes extended while the servers run"):
             await self._cloud.call("PUT", self._path, change)

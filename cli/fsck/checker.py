@@ -87,15 +87,15 @@ class Checker:
         self._check_orphans()
         if self._deep:
             await self._read_everything()
-        looked = self.report.looked
-        looked["blobs"] = len(self._pieces)
-        looked["pieces"] = sum(len(blob_pieces.places) for blob_pieces in self._pieces.values())
+        checked = self.report.looked
+        checked["blobs"] = len(self._pieces)
+        checked["pieces"] = sum(len(blob_pieces.places) for blob_pieces in self._pieces.values())
         return self.report
 
-    async def _guarded(self, target: Target, work) -> None:  # type: ignore[no-untyped-def]  # noqa: ANN001
-        """Await `work`, and record a finding if the device stops responding."""
+    async def _guarded(self, target: Target, check) -> None:  # type: ignore[no-untyped-def]  # noqa: ANN001
+        """Await `check`, and record a finding if the device stops responding."""
         try:
-            await work
+            await check
         except (Unavailable, Corrupt) as error:
             self.report.find("away", f"{self._names[target.device]}: {error.message}")
 
@@ -183,10 +183,10 @@ class Checker:
         targets, majority, _ = self._placement.index_replicas(range_id)
         replicas: dict[int, ReplicaListing] = {}
         findings: list[Finding] = []
-        answers = await asyncio.gather(
+        listings = await asyncio.gather(
             *(self._list_replica(target, range_id) for target in targets), return_exceptions=True
         )
-        for position, listing in enumerate(answers):
+        for position, listing in enumerate(listings):
             name = self._names[targets[position].device]
             if isinstance(listing, RingstackError):
                 # An unreachable device has already been reported.
@@ -197,10 +197,10 @@ class Checker:
             else:
                 replicas[position] = listing
                 findings += check_statistics(name, range_id, listing)
-        doubted = disputed_names(replicas, majority.total)
-        self._speakers[range_id] = -1 if doubted or not replicas else targets[min(replicas)].device
+        disputed = disputed_names(replicas, majority.total)
+        self._speakers[range_id] = -1 if disputed or not replicas else targets[min(replicas)].device
         names_of = {p: self._names[target.device] for p, target in enumerate(targets)}
-        ballots = await self._stuck(range_id, doubted)
+        ballots = await self._stuck(range_id, disputed)
         findings += lagging(range_id, ballots, names_of, majority)
         findings += await self._strays(range_id, {target.device for target in targets})
         if not findings:
@@ -208,31 +208,31 @@ class Checker:
             self.report.looked["registers"] += max(counts, default=0)
         return findings
 
-    async def _stuck(self, range_id: bytes, doubted: list[str]) -> dict[str, dict[int, bytes]]:
+    async def _stuck(self, range_id: bytes, disputed: list[str]) -> dict[str, dict[int, bytes]]:
         """Return each replica's ballot for the names on which replicas keep differing.
 
         Only a sample of a large set is rechecked. If the whole sample is stuck, the other names are
         assumed to be stuck too.
         """
         ballots: dict[str, dict[int, bytes]] = {}
-        looked_at = doubted[:SAMPLE]
+        sample = disputed[:SAMPLE]
         for attempt in range(TRIES):
-            for start in range(0, len(looked_at), AT_ONCE):
-                batch = looked_at[start : start + AT_ONCE]
+            for start in range(0, len(sample), AT_ONCE):
+                batch = sample[start : start + AT_ONCE]
                 batch_ballots = await asyncio.gather(
                     *(self._ballots(range_id, name) for name in batch)
                 )
                 ballots.update(zip(batch, batch_ballots, strict=True))
-            looked_at = [name for name in looked_at if len(set(ballots[name].values())) > 1]
-            if not looked_at:
+            sample = [name for name in sample if len(set(ballots[name].values())) > 1]
+            if not sample:
                 return {}
             if attempt < TRIES - 1:
                 await asyncio.sleep(self._recheck_s)
-        stuck = looked_at
+        stuck = sample
         if len(stuck) == SAMPLE:
-            for name in doubted[SAMPLE:]:
+            for name in disputed[SAMPLE:]:
                 ballots[name] = await self._ballots(range_id, name)
-            stuck = doubted
+            stuck = disputed
         return {name: ballots[name] for name in stuck}
 
     async def _ballots(self, range_id: bytes, name: str) -> dict[int, bytes]:
@@ -250,9 +250,9 @@ class Checker:
             for position, frame in enumerate(frames)
         }
 
-    async def _strays(self, range_id: bytes, homes: set[int]) -> list[Finding]:
+    async def _strays(self, range_id: bytes, primaries: set[int]) -> list[Finding]:
         findings = []
-        for device in (self._ranges[range_id] - homes) & self._targets.keys():
+        for device in (self._ranges[range_id] - primaries) & self._targets.keys():
             stats = await self._stats(self._targets[device], range_id)
             if stats.stored_count and not self._placement.epoch.joint:
                 name, count = self._names[device], stats.stored_count
@@ -323,16 +323,16 @@ class Checker:
             self.report.find("count", f"{self._names[target.device]}: {wrong} partition tables")
 
     async def _tallies(self, target: Target) -> dict[bytes, tuple[int, int, bytes]]:
-        tallies: dict[bytes, tuple[int, int, bytes]] = {}
+        tables: dict[bytes, tuple[int, int, bytes]] = {}
         after = b""
         while True:
             head = wire.encode(maintenance_wire.PartitionsCall(after, PAGE))
             body = await call_for_body(target.link, wire.PARTITIONS, target.device, head)
             page = maintenance_wire.decode_pieces(body)
             for row in page:
-                tallies[row.key] = (row.pieces, row.size_bytes, row.digest)
+                tables[row.key] = (row.pieces, row.size_bytes, row.digest)
             if len(page) < PAGE:
-                return tallies
+                return tables
             after = page[-1].key
 
     async def _count_pieces(
@@ -370,8 +370,8 @@ class Checker:
                 return
             if attempt:
                 await asyncio.sleep(self._recheck_s)
-            doubted, self._doubted = self._doubted, []
-            for row in doubted:
+            disputed, self._doubted = self._doubted, []
+            for row in disputed:
                 await self._recheck_record(row, last=attempt == TRIES - 1)
 
     async def _records_of(self, target: Target) -> None:
@@ -381,10 +381,10 @@ class Checker:
             body = await call_for_body(target.link, wire.REFERENCES, target.device, head)
             page = maintenance_wire.decode_references(body)
             for row in page.rows:
-                speaker = self._speakers.get(row.range_id, -1)
-                if speaker == target.device:
+                reference_device = self._speakers.get(row.range_id, -1)
+                if reference_device == target.device:
                     self._check_record(row)
-                elif speaker < 0:
+                elif reference_device < 0:
                     key = (row.range_id, row.name)
                     newest_row = self._uncertain.get(key)
                     if newest_row is None or row.ballot > newest_row.ballot:
@@ -415,32 +415,32 @@ class Checker:
 
     def _missing_pieces(self, extent: Extent, pieces: Pieces | None) -> MissingPieces | None:
         policy = self._placement.policies[extent.policy]
-        homes = {
+        primaries = {
             position: self._names[target.device]
             for position, target in enumerate(self._placement.blob_targets(extent.blob, policy))
         }
-        return missing_pieces(extent, pieces, policy, homes)
+        return missing_pieces(extent, pieces, policy, primaries)
 
     async def _recheck_record(self, row: maintenance_wire.ReferencingRecord, *, last: bool) -> None:
         """Recheck the current state of a record whose blobs lacked pieces."""
-        now = await self._newest(row)
-        if now is None:
+        current = await self._newest(row)
+        if current is None:
             return
-        for extent in {extent.blob: extent for extent in self._blobs(now)}.values():
+        for extent in {extent.blob: extent for extent in self._blobs(current)}.values():
             pieces = await self._piece_locations(extent)
-            lack = self._missing_pieces(extent, pieces)
-            if lack is None:
+            missing = self._missing_pieces(extent, pieces)
+            if missing is None:
                 continue
             if not last:
-                self._doubted.append(now)
+                self._doubted.append(current)
                 return
-            self.report.find(*lack.finding(repr(row.name.decode()), extent.blob))
+            self.report.find(*missing.finding(repr(row.name.decode()), extent.blob))
 
     async def _newest(
         self, row: maintenance_wire.ReferencingRecord
     ) -> maintenance_wire.ReferencingRecord | None:
         best: maintenance_wire.ReferencingRecord | None = None
-        top = b""
+        highest_ballot = b""
         call = wire.Read(row.range_id, row.name, wire.ANY_STAGE, wire.WANT_META, wire.ANY_CONFIG)
         for target in self._placement.index_replicas(row.range_id).targets:
             if target.device not in self._targets:
@@ -449,13 +449,13 @@ class Checker:
             if frame.status != wire.OK:
                 continue
             register = wire.decode_replica_state(frame.head)
-            if register.ballot > top:
-                top = register.ballot
+            if register.ballot > highest_ballot:
+                highest_ballot = register.ballot
                 start = register.summary_bytes
                 meta = bytes(frame.body[start : start + register.meta_bytes])
                 live = register.flags & wire.HAS_BLOBS
                 best = (
-                    maintenance_wire.ReferencingRecord(row.range_id, row.name, top, meta)
+                    maintenance_wire.ReferencingRecord(row.range_id, row.name, highest_ballot, meta)
                     if live
                     else None
                 )
@@ -476,7 +476,7 @@ class Checker:
 
     def _check_orphans(self) -> None:
         """Report the unreferenced blobs that the sweep should already have dropped."""
-        young = 0
+        recent = 0
         for blob, blob_pieces in self._pieces.items():
             if blob_pieces.named:
                 continue
@@ -484,10 +484,10 @@ class Checker:
                 where = ", ".join(sorted({self._names[device] for device, _ in blob_pieces.places}))
                 self.report.find("orphan", f"blob {blob.hex()} on {where}")
             else:
-                young += 1
-        if young:
+                recent += 1
+        if recent:
             self.report.notes.append(
-                f"{young} blobs are not referenced yet, or await the next sweep"
+                f"{recent} blobs are not referenced yet, or await the next sweep"
             )
 
     # -- Deep verification ------------------------------------------------------------------------

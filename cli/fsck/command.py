@@ -52,8 +52,8 @@ def fsck(data: Path, rebuild: str | None, *, deep: bool, as_json: bool) -> None:
     running = installation.supervisor_pid() is not None
     with _progress(quiet=as_json) as report_progress:
         if rebuild is not None:
-            read = offline.rebuild(installation, rebuild, report)
-            report.notes.append(f"the index of {rebuild} was rebuilt from {read:,} records")
+            record_count = offline.rebuild(installation, rebuild, report)
+            report.notes.append(f"the index of {rebuild} was rebuilt from {record_count:,} records")
         elif running:
             report = asyncio.run(_online(installation, report_progress, deep=deep))
         else:
@@ -132,7 +132,7 @@ def _silent(phase: str, done: int, total: int) -> None:
 
 
 def _show(report: Report, seconds: float) -> None:
-    looked = report.looked
+    checked = report.looked
     console = Console()
     if report.counts:
         table = Table(box=None, pad_edge=False)
@@ -146,12 +146,12 @@ def _show(report: Report, seconds: float) -> None:
             click.echo(f"  {finding.kind}: {finding.text}")
     for note in report.notes:
         click.echo(f"note: {note}")
-    if looked["devices"]:
-        read = f", {looked['bytes'] / MIB:,.0f} MiB read" if looked["bytes"] else ""
+    if checked["devices"]:
+        read = f", {checked['bytes'] / MIB:,.0f} MiB read" if checked["bytes"] else ""
         click.echo(
-            f"{looked['devices']} devices, {looked['ranges']:,} ranges, "
-            f"{looked['registers']:,} registers, {looked['records']:,} records of "
-            f"{looked['blobs']:,} blobs in {looked['pieces']:,} pieces{read}, {seconds:.1f} s"
+            f"{checked['devices']} devices, {checked['ranges']:,} ranges, "
+            f"{checked['registers']:,} registers, {checked['records']:,} records of "
+            f"{checked['blobs']:,} blobs in {checked['pieces']:,} pieces{read}, {seconds:.1f} s"
         )
     count = sum(report.counts.values())
     click.echo("clean" if report.clean else f"{count:,} finding" + "s" * (count != 1))

@@ -134,10 +134,10 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
         Corrupt: The ring or the device is unreadable.
     """
     epoch = ring_of(installation)
-    here = devices_of(epoch.devices, installation.config().node)
+    local_devices = devices_of(epoch.devices, installation.config().node)
     matches = [
         ring_device
-        for ring_device in here
+        for ring_device in local_devices
         if device_name in {ring_device.name, str(ring_device.id)}
     ]
     if not matches:
@@ -161,13 +161,13 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
             new.begin_doubt()
             save_state(RealDisk(path), new.state)
             write_list(RealDisk(path), new.log.sizes, new.log.active)
-        read = new.recovered_records
+        record_count = new.recovered_records
         if old is not None:
             old.index.close(clean=False)
             old.log.close()
         new.close(clean=True)
         _swap(path, keep=not report.clean)
-    return read
+    return record_count
 
 
 def _open_on_index_copy(

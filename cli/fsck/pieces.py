@@ -43,25 +43,25 @@ class MissingPieces(NamedTuple):
 
 
 def missing_pieces(
-    extent: Extent, pieces: Pieces | None, policy: Policy, homes: Mapping[int, str]
+    extent: Extent, pieces: Pieces | None, policy: Policy, primaries: Mapping[int, str]
 ) -> MissingPieces | None:
     """Return the missing pieces of an extent's blob, or None if it is complete.
 
-    `homes` maps piece positions to the names of their primary devices.
+    `primaries` maps piece positions to the names of their primary devices.
     """
     layout = layout_of(policy, extent.blob_size)
-    places = [] if pieces is None else pieces.places
+    locations = [] if pieces is None else pieces.places
     if layout.coded:
-        present = {number for _, number in places}
+        present = {number for _, number in locations}
         missing = [number for number in layout.pieces if number not in present]
         if not missing:
             return None
-        where = ", ".join(f"{number} (of {homes[number]})" for number in missing)
+        where = ", ".join(f"{number} (of {primaries[number]})" for number in missing)
         good = len(layout.pieces) - len(missing)
         return MissingPieces(
             good < layout.enough, f"{good} of {len(layout.pieces)} fragments, without {where}"
         )
-    copies = len({device for device, number in places if number == layout.pieces[0]})
+    copies = len({device for device, number in locations if number == layout.pieces[0]})
     if copies >= len(layout.pieces):
         return None
     return MissingPieces(copies < layout.enough, f"{copies} of {len(layout.pieces)} copies")

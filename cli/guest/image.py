@@ -238,14 +238,14 @@ def disk(kernel: Path, initramfs: Path, scratch: Path) -> Path:
 def boot_sector() -> bytes:
     """Return an MBR with syslinux's code, a boot partition and a data partition."""
     code = Path("/usr/lib/SYSLINUX/mbr.bin").read_bytes()[:440].ljust(440, b"\0")
-    kept_at = (DISK_MIB - KEPT_MIB) * MIB // SECTOR
+    persistent_start = (DISK_MIB - KEPT_MIB) * MIB // SECTOR
     entries = (
-        (0x80, FAT32_LBA, FIRST_SECTOR, kept_at - FIRST_SECTOR),
-        (0, LINUX, kept_at, KEPT_MIB * MIB // SECTOR),
+        (0x80, FAT32_LBA, FIRST_SECTOR, persistent_start - FIRST_SECTOR),
+        (0, LINUX, persistent_start, KEPT_MIB * MIB // SECTOR),
     )
-    edge = b"\xfe\xff\xff"
+    chs_max = b"\xfe\xff\xff"
     table = b"".join(
-        struct.pack("<B3sB3sII", active, edge, kind, edge, first, count)
+        struct.pack("<B3sB3sII", active, chs_max, kind, chs_max, first, count)
         for active, kind, first, count in entries
     )
     return code + b"RING\0\0" + table.ljust(64, b"\0") + b"\x55\xaa"
@@ -254,7 +254,7 @@ def boot_sector() -> bytes:
 def run(*command: str | Path, cwd: Path | None = None, check: bool = True) -> str:
     """Run a program and return its output, or raise Refused with its error message."""
     path = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
-    done = subprocess.run(
+    process = subprocess.run(
         [str(word) for word in command],
         capture_output=True,
         text=True,
@@ -262,7 +262,7 @@ def run(*command: str | Path, cwd: Path | None = None, check: bool = True) -> st
         cwd=cwd,
         env={**os.environ, "PATH": path, "MTOOLS_SKIP_CHECK": "1"},
     )
-    if check and done.returncode:
-        reason = failure_reason(done.returncode, done.stderr)
+    if check and process.returncode:
+        reason = failure_reason(process.returncode, process.stderr)
         raise Refused("Guest", f"{command[0]} failed: {reason}")
-    return done.stdout
+    return process.stdout

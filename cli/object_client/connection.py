@@ -147,9 +147,9 @@ class Connection(asyncio.Protocol):
             await self._progress()
         if not parser.keep_alive:
             self.close()
-        pieces = parser.pop_chunks()
+        chunks = parser.pop_chunks()
         return Response(
-            parser.status, parser.head, pieces[0] if len(pieces) == 1 else b"".join(pieces)
+            parser.status, parser.head, chunks[0] if len(chunks) == 1 else b"".join(chunks)
         )
 
     async def open(self, head: bytes, body: Body) -> Download:
@@ -170,13 +170,13 @@ class Connection(asyncio.Protocol):
             Failed: The connection failed or timed out.
         """
         while True:
-            pieces = self.parser.pop_chunks()
-            if pieces:
+            chunks = self.parser.pop_chunks()
+            if chunks:
                 self._buffered_bytes = 0
                 if not self._reading and self._transport is not None and not self.closed:
                     self._reading = True
                     self._transport.resume_reading()
-                return pieces
+                return chunks
             if self.parser.complete:
                 self._streaming = False
                 if not self.parser.keep_alive:
@@ -199,14 +199,14 @@ class Connection(asyncio.Protocol):
             return
         self._transport.write(head)
         chunked = b"\r\ntransfer-encoding: chunked\r\n" in head
-        async for piece in _pieces_of(body):
+        async for chunk in _pieces_of(body):
             if self.closed or self.parser.started:
                 self.parser.keep_alive = False
                 return
             if chunked:
-                self._transport.writelines([b"%x\r\n" % len(piece), piece, b"\r\n"])
+                self._transport.writelines([b"%x\r\n" % len(chunk), chunk, b"\r\n"])
             else:
-                self._transport.write(piece)
+                self._transport.write(chunk)
             if self._writable is not None:
                 await self._writable
         if chunked:
@@ -220,13 +220,13 @@ def failure(error: Exception) -> Failed:
 
 async def _pieces_of(body: AsyncIterator[bytes] | Iterable[bytes]) -> AsyncIterator[bytes]:
     if isinstance(body, AsyncIterator):
-        async for piece in body:
-            if piece:
-                yield piece
+        async for chunk in body:
+            if chunk:
+                yield chunk
         return
-    for piece in body:
-        if piece:
-            yield piece
+    for chunk in body:
+        if chunk:
+            yield chunk
 
 
 class Download:
@@ -245,9 +245,9 @@ class Download:
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         """Yield the chunks of the body as they arrive."""
-        while pieces := await self._connection.next_pieces():
-            for piece in pieces:
-                yield piece
+        while chunks := await self._connection.next_pieces():
+            for chunk in chunks:
+                yield chunk
 
 
 class Pool:

@@ -61,8 +61,8 @@ class ResponseParser:
 
     def pop_chunks(self) -> list[bytes]:
         """Return the body chunks received since the last call."""
-        pieces, self._pieces = self._pieces, []
-        return pieces
+        chunks, self._pieces = self._pieces, []
+        return chunks
 
     def feed(self, data: bytes) -> None:
         """Parse received bytes, or raise BadResponse."""
@@ -182,12 +182,12 @@ def _field(lower: bytes, name: bytes) -> bytes | None:
 
     `name` includes the leading line break and the colon.
     """
-    at = lower.find(name)
-    if at < 0:
+    start = lower.find(name)
+    if start < 0:
         return None
-    at += len(name)
-    end = lower.find(b"\r\n", at)
-    return (lower[at:] if end < 0 else lower[at:end]).strip()
+    start += len(name)
+    end = lower.find(b"\r\n", start)
+    return (lower[start:] if end < 0 else lower[start:end]).strip()
 
 
 def header_fields(head: bytes) -> dict[str, str]:

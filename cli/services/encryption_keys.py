@@ -110,8 +110,8 @@ def _default_key_rows(installation: Installation) -> list[Row]:
     files = keyring.numbered(installation.object_keys)
     if len(files) < 2:
         return []
-    made_s = files[max(files)].stat().st_mtime
-    return [Row(DEFAULT, len(files) - 1, enabled=True, created=_time(made_s))]
+    created_s = files[max(files)].stat().st_mtime
+    return [Row(DEFAULT, len(files) - 1, enabled=True, created=_time(created_s))]
 
 
 async def _named_key_rows(keys: StoredKeys) -> list[Row]:
@@ -128,13 +128,13 @@ def _time(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")
 
 
-def _with_stored_keys(data: Path, work: Callable[[StoredKeys], Coroutine[Any, Any, T]]) -> T:
-    """Run `work` on the named keys, or raise Conflict if the cloud is not running."""
+def _with_stored_keys(data: Path, action: Callable[[StoredKeys], Coroutine[Any, Any, T]]) -> T:
+    """Run `action` on the named keys, or raise Conflict if the cloud is not running."""
     installation = Installation(data)
 
     async def on_cluster(cluster: Cluster) -> list[T]:
         masters = FileMasters(installation.object_keys)
-        return [await work(StoredKeys(ClusterStore(cluster), cluster.env, masters))]
+        return [await action(StoredKeys(ClusterStore(cluster), cluster.env, masters))]
 
     results = query_cluster(installation, on_cluster)
     if results is None:

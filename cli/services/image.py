@@ -157,10 +157,10 @@ def streamed(url: str, product: str | None, directory: Path, console: Console) -
     """Download the newest disk of the one matching product in a Simple Streams index."""
     body = parse_document(read(url))
     root = root_of(url)
-    lists = [body]
+    product_lists = [body]
     if "index" in body:
-        lists = [parse_document(read(urljoin(root, path))) for path in product_files(body)]
-    matches = [disk for products in lists for disk in disks(products, product or "*")]
+        product_lists = [parse_document(read(urljoin(root, path))) for path in product_files(body)]
+    matches = [disk for products in product_lists for disk in disks(products, product or "*")]
     if len(matches) != 1:
         listing = "\n".join(f"  {disk.product}  {disk.title}" for disk in matches[:40])
         problem = "no product matches" if not matches else "choose one with --product"
@@ -204,10 +204,10 @@ def fetch(url: str, path: Path, console: Console) -> str:
         length = response.headers.get("Content-Length")
         total = int(length) if length and length.isdigit() else None
         with bar(console, "downloading", total) as advance:
-            while piece := response.read(PIECE_BYTES):
-                digest.update(piece)
-                target.write(piece)
-                advance(len(piece))
+            while chunk := response.read(PIECE_BYTES):
+                digest.update(chunk)
+                target.write(chunk)
+                advance(len(chunk))
     if total is not None and path.stat().st_size != total:
         raise Unavailable("Truncated", f"the download of {url} is incomplete")
     return digest.hexdigest()
@@ -228,10 +228,10 @@ def inspected(path: Path) -> Finding:
     parser = detect(path.stat().st_size)
     with path.open("rb") as file:
         try:
-            need = next(parser)
+            read_request = next(parser)
             while True:
-                file.seek(need.offset)
-                need = parser.send(file.read(need.length))
+                file.seek(read_request.offset)
+                read_request = parser.send(file.read(read_request.length))
         except StopIteration as done:
             finding: Finding = done.value
             return finding
@@ -283,9 +283,9 @@ class ImageClient:
                 connection.putheader(name, value)
             connection.endheaders()
             try:
-                while piece := file.read(PIECE_BYTES):
-                    connection.send(piece)
-                    advance(len(piece))
+                while chunk := file.read(PIECE_BYTES):
+                    connection.send(chunk)
+                    advance(len(chunk))
                 response = connection.getresponse()
                 raw = response.read()
             except (OSError, http.client.HTTPException) as error:
@@ -301,7 +301,7 @@ class ImageClient:
 
         The image is kept even if the conversion fails.
         """
-        begun = time.monotonic()
+        started = time.monotonic()
         path = f"/v2/images/{image_id}/actions/boot-form"
         if not shutil.which("qemu-img"):
             console.print(
@@ -311,7 +311,7 @@ class ImageClient:
             return
         console.print("converting", highlight=False)
         state = "wanted"
-        while state == "wanted" and time.monotonic() - begun < READY_S:
+        while state == "wanted" and time.monotonic() - started < READY_S:
             state = checked_body(await self._call(token, "POST", path))["boot_form"]
             await asyncio.sleep(LOOK_S if state == "wanted" else 0)
         if state != "ready":
@@ -323,5 +323,5 @@ def checked_body(reply: Reply) -> dict[str, Any]:
     body: dict[str, Any] = reply.json() or {}
     if reply.status < 300:
         return body
-    kind = Conflict if reply.status == 409 else Refused
-    raise kind("Image", str(body.get("message", f"the image service returned HTTP {reply.status}")))
+    error_class = Conflict if reply.status == 409 else Refused
+    raise error_class("Image", str(body.get("message", f"the image service returned HTTP {reply.status}")))

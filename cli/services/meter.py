@@ -57,7 +57,7 @@ def verify(data: Path, *, node: str | None, since: str | None) -> None:
             "BadTime", f"{since!r} is not a valid time: use a value such as 2026-12-01"
         ) from None
     # Read this first, so that batches sent during the check are not reported as missing.
-    last_taken_at = last_acknowledged(installation.data / DIRECTORY / METERS)
+    last_acked = last_acknowledged(installation.data / DIRECTORY / METERS)
     results = query_cluster(installation, lambda cluster: _verified(cluster, node, since_us))
     if results is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
@@ -68,8 +68,8 @@ def verify(data: Path, *, node: str | None, since: str | None) -> None:
     local_node = installation.config().node
     is_good = True
     for host, (chain, chain_findings) in results.items():
-        ended = chain.end(last_taken_at) if host == local_node and last_taken_at is not None else ()
-        findings = [*chain_findings, *ended]
+        end_findings = chain.end(last_acked) if host == local_node and last_acked is not None else ()
+        findings = [*chain_findings, *end_findings]
         is_good = is_good and not findings
         _print_host_result(host, chain, findings)
     sys.exit(not is_good)

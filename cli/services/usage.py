@@ -60,18 +60,18 @@ def usage(data: Path, *, month: str | None, project: str | None, as_csv: bool, f
         Console().print(_table(items, currency, f"{start:%B %Y}"))
 
 
-def month_of(written: str) -> tuple[dt.datetime, dt.datetime]:
+def month_of(text: str) -> tuple[dt.datetime, dt.datetime]:
     """Return the start of a YYYY-MM month and of the next month, in UTC.
 
     Raises:
         Refused: The string is not a valid month.
     """
     try:
-        start = dt.datetime.strptime(written, "%Y-%m").replace(tzinfo=dt.UTC)
+        start = dt.datetime.strptime(text, "%Y-%m").replace(tzinfo=dt.UTC)
         return start, (start + dt.timedelta(days=31)).replace(day=1)
     except (ValueError, OverflowError):
         raise Refused(
-            "BadMonth", f"{written!r} is not a valid month: use a value such as 2026-12"
+            "BadMonth", f"{text!r} is not a valid month: use a value such as 2026-12"
         ) from None
 
 
@@ -84,20 +84,20 @@ async def _fetch_usage(
     query = {"start": start.isoformat(), "end": end.isoformat()}
     if project is not None:
         projects = (await cloud.call("GET", "/identity/v3/projects"))["projects"]
-        same = [
+        matching_ids = [
             candidate["id"]
             for candidate in projects
             if project in {candidate["id"], candidate["name"]}
         ]
-        if len(same) > 1:
+        if len(matching_ids) > 1:
             raise Refused(
                 "TwoProjects", f"more than one project is named {project}: use the project ID"
             )
-        if not same and not (
+        if not matching_ids and not (
             len(project) == 32 and project.isalnum()
         ):  # A deleted project can still be selected by its ID.
             raise NotFound("NoProject", f"there is no project {project}")
-        query["project_id"] = same[0] if same else project
+        query["project_id"] = matching_ids[0] if matching_ids else project
     report: dict[str, Any] = {"usage": [], "next": ""}
     while report["next"] is not None:
         page = {**query, "marker": report["next"]}

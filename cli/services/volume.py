@@ -119,7 +119,7 @@ def attach(
     installation = Installation(data)
     check_root()
     check_tools()
-    earlier = {existing.attachment_id for existing in list_attachments(installation)}
+    existing_ids = {existing.attachment_id for existing in list_attachments(installation)}
     attachment = connect(installation, name, read_only=read_only, snapshot=snapshot, at=at)
     if not is_alive(installation, attachment):
         clear(installation, attachment)
@@ -127,7 +127,7 @@ def attach(
             create_device(installation, attachment, read_only=read_only or bool(snapshot or at))
         except RingstackError:
             # Otherwise the volume would stay `in-use` without a client.
-            if attachment.attachment_id not in earlier:
+            if attachment.attachment_id not in existing_ids:
                 end_attachment(installation, attachment)
             raise
         save_attachment(installation, attachment)
@@ -155,8 +155,8 @@ def detach(data: Path, name: str) -> None:
         )
     for attachment in matches:
         for device in devices_of(installation, attachment):
-            if where := mounted(device):
-                raise Conflict("Mounted", f"{device} is mounted on {where}: unmount it first")
+            if mounted_on := mounted(device):
+                raise Conflict("Mounted", f"{device} is mounted on {mounted_on}: unmount it first")
         end_attachment(installation, attachment)
     click.echo(f"{name} is detached")
 
@@ -341,16 +341,16 @@ def checked_body(reply: Reply) -> Any:
     raise Refused("BlockStorage", text)
 
 
-def run(installation: Installation, work: Callable[[VolumeClient], Awaitable[T]]) -> T:
-    """Run `work` with clients for the API and the block daemon, and return its result."""
+def run(installation: Installation, action: Callable[[VolumeClient], Awaitable[T]]) -> T:
+    """Run `action` with clients for the API and the block daemon, and return its result."""
 
     async def body() -> T:
-        cloud = VolumeClient(installation)
-        cloud.daemon.start()
+        client = VolumeClient(installation)
+        client.daemon.start()
         try:
-            return await work(cloud)
+            return await action(client)
         finally:
-            cloud.stop()
+            client.stop()
 
     return asyncio.run(body())
 
@@ -358,7 +358,7 @@ def run(installation: Installation, work: Callable[[VolumeClient], Awaitable[T]]
 def end_attachment(installation: Installation, attachment: Attached) -> None:
     """End an attachment or view, and remove its local device and state files."""
     clear(installation, attachment)
-    run(installation, lambda cloud: cloud.release(attachment))
+    run(installation, lambda client: client.release(attachment))
     state_path(installation, attachment).unlink(missing_ok=True)
     state_path(installation, attachment).with_suffix(".psk").unlink(missing_ok=True)
 
@@ -366,11 +366,11 @@ def end_attachment(installation: Installation, attachment: Attached) -> None:
 @contextmanager
 def scratch_volume(installation: Installation, name: str, size: int) -> Iterator[None]:
     """Create a temporary volume of `size` GiB and delete it on exit."""
-    run(installation, lambda cloud: cloud.create(name, size))
+    run(installation, lambda client: client.create(name, size))
     try:
         yield
     finally:
-        run(installation, lambda cloud: cloud.delete(name))
+        run(installation, lambda client: client.delete(name))
 
 
 def connect(
@@ -384,11 +384,11 @@ def connect(
             raise Conflict("Attached", f"{name} is attached {mode}: detach it first")
         return existing
 
-    async def work(cloud: VolumeClient) -> Attached:
-        row = await cloud.find(name)
+    async def work(client: VolumeClient) -> Attached:
+        row = await client.find(name)
         if view:
-            return await cloud.view(row, snapshot, 0 if at is None else time_of(at))
-        return await cloud.attach(row, read_only=read_only)
+            return await client.view(row, snapshot, 0 if at is None else time_of(at))
+        return await client.attach(row, read_only=read_only)
 
     attachment = run(installation, work)
     try:
@@ -396,7 +396,7 @@ def connect(
             raise Unavailable("NoSocket", "the volume is served on another machine")
         save_attachment(installation, attachment)
     except BaseException:  # An unrecorded attachment could never be detached by this command.
-        run(installation, lambda cloud: cloud.release(attachment))
+        run(installation, lambda client: client.release(attachment))
         raise
     if len(attachment.socket.encode()) > SOCKET_BYTES_MAX:
         click.echo(
@@ -422,7 +422,7 @@ def attached(installation: Installation, name: str) -> Attached | None:
     }
     if not by_volume_id or name in by_volume_id:
         return by_volume_id.get(name)
-    return by_volume_id.get(str(run(installation, lambda cloud: cloud.find(name))["id"]))
+    return by_volume_id.get(str(run(installation, lambda client: client.find(name))["id"]))
 
 
 def tls_uri_of(installation: Installation, attachment: Attached) -> str:

@@ -136,7 +136,7 @@ def create_device(installation: Installation, attachment: Attached, *, read_only
     directory = mount_point(installation, attachment)
     directory.mkdir(parents=True, exist_ok=True)
     log = installation.logs / f"attach-{attachment.attachment_id}.log"
-    with log.open("ab") as sink:
+    with log.open("ab") as log_file:
         process = subprocess.Popen(
             [
                 "nbdfuse", *(["-r"] if read_only else []), str(directory / "volume"), "--command",
@@ -144,8 +144,8 @@ def create_device(installation: Installation, attachment: Attached, *, read_only
                 f"uri={uri_of(attachment)}", *RETRY,
             ],
             stdin=subprocess.DEVNULL,
-            stdout=sink,
-            stderr=sink,
+            stdout=log_file,
+            stderr=log_file,
             start_new_session=True,
         )  # fmt: skip
     attachment.pid = process.pid
@@ -186,8 +186,8 @@ def is_alive(installation: Installation, attachment: Attached, blocks: Path = BL
     if not attachment.device:
         return False
     if not attachment.pid:
-        now = client_of(attachment.device, blocks)
-        return now != "" and attachment.client in {"", now}  # Older records have no `client` value.
+        current_client = client_of(attachment.device, blocks)
+        return current_client != "" and attachment.client in {"", current_client}  # Older records have no `client` value.
     backing = blocks / Path(attachment.device).name / "loop" / "backing_file"
     try:
         backing_path = backing.read_text()
@@ -259,10 +259,10 @@ def is_nbdfuse_for(pid: int, directory: Path) -> bool:
     The command line is checked because PIDs are reused.
     """
     try:
-        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+        argv = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
     except OSError:
         return False
-    return words[0] == b"nbdfuse" and os.fsencode(directory / "volume") in words
+    return argv[0] == b"nbdfuse" and os.fsencode(directory / "volume") in argv
 
 
 def mounted(device: str) -> str | None:
@@ -287,9 +287,9 @@ def wait_for(ready: Callable[[], bool], timeout_s: float, *, fail: bool = True) 
         time.sleep(0.02)
 
 
-def command(*words: str) -> str:
+def command(*argv: str) -> str:
     """Run a program and return its output, or raise Unavailable with its error."""
-    done = subprocess.run(words, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise Unavailable("CommandFailed", f"{words[0]}: {done.stderr.strip() or done.returncode}")
-    return done.stdout
+    process = subprocess.run(argv, capture_output=True, text=True, check=False)
+    if process.returncode:
+        raise Unavailable("CommandFailed", f"{argv[0]}: {process.stderr.strip() or process.returncode}")
+    return process.stdout

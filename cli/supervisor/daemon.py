@@ -96,20 +96,20 @@ class Daemon:
         its report had no reader.
         """
         reader, writer = os.pipe()
-        alive = self._listen_for_heartbeats()
-        inherited = [writer, alive, *([] if self.listener is None else [self.listener.fileno()])]
-        with self._log_path().open("ab") as sink:
+        heartbeat_writer = self._listen_for_heartbeats()
+        inherited = [writer, heartbeat_writer, *([] if self.listener is None else [self.listener.fileno()])]
+        with self._log_path().open("ab") as log_file:
             self._process = await asyncio.create_subprocess_exec(
                 sys.executable,
                 "-m",
                 *self.spec.arguments,
                 stdin=asyncio.subprocess.DEVNULL,
-                stdout=sink,
-                stderr=sink,
+                stdout=log_file,
+                stderr=log_file,
                 env={
                     **os.environ,
                     "RINGSTACK_READY_FD": str(writer),
-                    ALIVE_FD: str(alive),
+                    ALIVE_FD: str(heartbeat_writer),
                     LISTEN_FD: "" if self.listener is None else str(self.listener.fileno()),
                     PARENT: str(os.getpid()),
                     **(THRIFT if self.spec.thrifty else PLENTY),
@@ -117,7 +117,7 @@ class Daemon:
                 pass_fds=inherited,
             )
         os.close(writer)
-        os.close(alive)
+        os.close(heartbeat_writer)
         self.state.pid = self._process.pid
         self.state.ready, self.state.starting = False, True
         self.state.waiting_for = ""
@@ -128,10 +128,10 @@ class Daemon:
                 await reported.wait()
         if reported.is_set():
             return self.state.ready or bool(self.state.waiting_for)
-        doing = (
+        reason = (
             "is replaying its log or waiting for its disk" if self.spec.recovers else "is not ready"
         )
-        log.warning("%s is still starting: it %s", self.spec.name, doing)
+        log.warning("%s is still starting: it %s", self.spec.name, reason)
         return self.spec.recovers
 
     async def _read_reports(self, reader: int, reported: asyncio.Event) -> None:
@@ -155,10 +155,10 @@ class Daemon:
     def _listen_for_heartbeats(self) -> int:
         """Create the heartbeat pipe and return the write end for the new process."""
         self._stop_listening()
-        self._alive_fd, alive = os.pipe()
+        self._alive_fd, heartbeat_writer = os.pipe()
         asyncio.get_running_loop().add_reader(self._alive_fd, self._on_heartbeat)
         self._has_heartbeat, self._silent_s = True, 0.0
-        return alive
+        return heartbeat_writer
 
     def _on_heartbeat(self) -> None:
         self._has_heartbeat = True
@@ -172,16 +172,16 @@ class Daemon:
             os.close(self._alive_fd)
             self._alive_fd = -1
 
-    def check_heartbeat(self, passed_s: float) -> bool:
+    def check_heartbeat(self, elapsed_s: float) -> bool:
         """Check the heartbeat and kill the daemon if it hangs, so that it restarts.
 
-        Only `passed_s` counts as elapsed time, so a suspended machine does not cause false hangs.
+        Only `elapsed_s` counts as elapsed time, so a suspended machine does not cause false hangs.
 
         Returns:
             True if the state that `status` shows has changed.
         """
-        spoke, self._has_heartbeat = self._has_heartbeat, self._alive_fd < 0
-        self._silent_s = 0.0 if spoke else self._silent_s + passed_s
+        had_heartbeat, self._has_heartbeat = self._has_heartbeat, self._alive_fd < 0
+        self._silent_s = 0.0 if had_heartbeat else self._silent_s + elapsed_s
         self.state.silent = self.state.ready and self._silent_s >= hang_detection.SILENT_S
         if self._silent_s >= hang_detection.SILENT_S:
             self._kill_if_hung()
@@ -224,9 +224,9 @@ class Daemon:
         """Run the cleanup command, which removes the state kept across daemon restarts."""
         if not self.spec.cleanup:
             return
-        with self._log_path().open("ab") as sink:
+        with self._log_path().open("ab") as log_file:
             process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", *self.spec.cleanup, stdout=sink, stderr=sink
+                sys.executable, "-m", *self.spec.cleanup, stdout=log_file, stderr=log_file
             )
         try:
             async with asyncio.timeout(CLEANUP_TIMEOUT_S):

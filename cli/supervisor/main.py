@@ -150,8 +150,8 @@ class Supervisor:
             if not state.ready or (state.refused and not state.served)
         ]
 
-    def _spawn(self, work: Coroutine[None, None, None]) -> None:
-        task = asyncio.create_task(work)
+    def _spawn(self, coroutine: Coroutine[None, None, None]) -> None:
+        task = asyncio.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -188,12 +188,12 @@ class Supervisor:
         await asyncio.gather(*(self._watch(daemon) for daemon in self.daemons if daemon.spec.late))
 
     async def _stop_all(self) -> None:
-        turns = [(-daemon.spec.order, daemon.spec.outlasts) for daemon in self.daemons]
-        for turn in sorted(set(turns)):
+        stop_keys = [(-daemon.spec.order, daemon.spec.outlasts) for daemon in self.daemons]
+        for stop_key in sorted(set(stop_keys)):
             group = [
                 candidate
-                for candidate, candidate_turn in zip(self.daemons, turns, strict=True)
-                if candidate_turn == turn
+                for candidate, candidate_key in zip(self.daemons, stop_keys, strict=True)
+                if candidate_key == stop_key
             ]
             await asyncio.gather(*(daemon.stop() for daemon in group))
             await asyncio.gather(*(daemon.clean_up() for daemon in group))

@@ -77,18 +77,18 @@ async def detect_accelerator(cache_path: Path = CACHE_PATH) -> str:
     if not os.access(KVM, os.R_OK | os.W_OK):
         return "qemu"
     boot = boot_id().decode()
-    if kind := read_cached_accelerator(cache_path, boot):
-        return kind
-    kind = "kvm" if await probe_succeeds("kvm") else "qemu"
+    if accelerator := read_cached_accelerator(cache_path, boot):
+        return accelerator
+    accelerator = "kvm" if await probe_succeeds("kvm") else "qemu"
     make_directory(cache_path.parent)
-    write_durably(cache_path, f"{boot} {kind}".encode())
-    return kind
+    write_durably(cache_path, f"{boot} {accelerator}".encode())
+    return accelerator
 
 
 def read_cached_accelerator(cache_path: Path, boot: str) -> str:
     """Return the accelerator cached during the boot with ID `boot`, or ""."""
     try:
-        cached_boot, _, kind = cache_path.read_text().partition(" ")
+        cached_boot, _, accelerator = cache_path.read_text().partition(" ")
     except FileNotFoundError:
         return ""
-    return kind if boot and cached_boot == boot and kind in {"kvm", "qemu"} else ""
+    return accelerator if boot and cached_boot == boot and accelerator in {"kvm", "qemu"} else ""

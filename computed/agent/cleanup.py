@@ -35,30 +35,30 @@ POLL_S = 0.1
 async def stop_all(hypervisor: Hypervisor) -> None:
     """Power off every guest, or raise Unavailable if they cannot be listed."""
     loop = asyncio.get_running_loop()
-    end_s, ask_s = loop.time() + STOP_S, loop.time()
-    while powers := await _power_states(hypervisor):
+    deadline_s, next_request_s = loop.time() + STOP_S, loop.time()
+    while power_states := await _power_states(hypervisor):
         now_s = loop.time()
-        if now_s >= end_s + SHUTDOWN_RETRY_S:
-            log.error("%d guests could not be powered off", len(powers))
+        if now_s >= deadline_s + SHUTDOWN_RETRY_S:
+            log.error("%d guests could not be powered off", len(power_states))
             return
-        if now_s >= ask_s:
-            if now_s >= end_s:
-                log.warning("%d guests did not shut down in time", len(powers))
-            late = now_s >= end_s
+        if now_s >= next_request_s:
+            if now_s >= deadline_s:
+                log.warning("%d guests did not shut down in time", len(power_states))
+            timed_out = now_s >= deadline_s
             requests = (
-                _stop_guest(hypervisor, machine, patient=not late) for machine in powers.items()
+                _stop_guest(hypervisor, guest, patient=not timed_out) for guest in power_states.items()
             )
             await asyncio.gather(*requests)
-            ask_s = now_s + SHUTDOWN_RETRY_S
+            next_request_s = now_s + SHUTDOWN_RETRY_S
         await asyncio.sleep(POLL_S)
 
 
-async def _stop_guest(hypervisor: Hypervisor, machine: tuple[str, str], *, patient: bool) -> None:
+async def _stop_guest(hypervisor: Hypervisor, guest: tuple[str, str], *, patient: bool) -> None:
     """Shut a guest down gracefully if `patient`, or else power it off.
 
     Errors are only logged, because the guest may be exiting and is polled again.
     """
-    server_id, power = machine
+    server_id, power = guest
     try:
         if patient and power == RUNNING:
             await hypervisor.shutdown(server_id)
@@ -71,9 +71,9 @@ async def _stop_guest(hypervisor: Hypervisor, machine: tuple[str, str], *, patie
 async def _power_states(hypervisor: Hypervisor) -> dict[str, str]:
     observed = await hypervisor.observe()
     return {
-        name: machine.power
-        for name, machine in observed.items()
-        if machine.power in {RUNNING, PAUSED}
+        name: guest.power
+        for name, guest in observed.items()
+        if guest.power in {RUNNING, PAUSED}
     }
 
 
@@ -84,9 +84,9 @@ async def clean_up(data: Path) -> None:
     libvirtd = Libvirtd(paths.directory, host_namespace(installation))
     if not libvirtd.pid():
         return
-    nothing = Capacity(0, 0, 0, "", 0, paths.host)
-    around = HostSettings("", str(paths.machines))
-    hypervisor = LibvirtHypervisor(RealEnv(), libvirtd.uri, around, nothing)
+    no_capacity = Capacity(0, 0, 0, "", 0, paths.host)
+    host_settings = HostSettings("", str(paths.machines))
+    hypervisor = LibvirtHypervisor(RealEnv(), libvirtd.uri, host_settings, no_capacity)
     try:
         await stop_all(hypervisor)
     except RingstackError as error:

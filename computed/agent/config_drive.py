@@ -61,19 +61,19 @@ def build_iso(files: Mapping[str, bytes]) -> bytes:
 
     iso = PyCdlib()
     iso.new(interchange_level=3, joliet=3, rock_ridge="1.09", vol_ident=LABEL)
-    short: dict[PurePosixPath, str] = {PurePosixPath("."): ""}
+    iso_paths: dict[PurePosixPath, str] = {PurePosixPath("."): ""}
     for number, (name, data) in enumerate(sorted(files.items())):
         path = PurePosixPath(name)
         for directory in reversed(path.parents[:-1]):
-            if directory not in short:
-                short[directory] = f"{short[directory.parent]}/D{len(short)}"
+            if directory not in iso_paths:
+                iso_paths[directory] = f"{iso_paths[directory.parent]}/D{len(iso_paths)}"
                 iso.add_directory(
-                    short[directory], rr_name=directory.name, joliet_path=f"/{directory}"
+                    iso_paths[directory], rr_name=directory.name, joliet_path=f"/{directory}"
                 )
         iso.add_fp(
             io.BytesIO(data),
             len(data),
-            f"{short[path.parent]}/F{number}.;1",
+            f"{iso_paths[path.parent]}/F{number}.;1",
             rr_name=path.name,
             joliet_path=f"/{path}",
         )

@@ -44,17 +44,17 @@ class ConsoleConnections:
     def _register(
         self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        closing = asyncio.get_running_loop().call_later(IDLE_S, self.close, name)
-        self._connections[name] = _Connection(reader, writer, closing)
+        idle_timer = asyncio.get_running_loop().call_later(IDLE_S, self.close, name)
+        self._connections[name] = _Connection(reader, writer, idle_timer)
 
     def _get_connection(self, name: str) -> _Connection:
         """Return an open console and restart its idle timer, or raise NotFound."""
-        line = self._connections.get(name)
-        if line is None:
+        console = self._connections.get(name)
+        if console is None:
             raise NotFound("NoLine", "the console is no longer open")
-        line.closing.cancel()
-        self._register(name, line.reader, line.writer)
-        return line
+        console.closing.cancel()
+        self._register(name, console.reader, console.writer)
+        return console
 
     async def read(self, name: str) -> bytes:
         """Return console output once available, or empty bytes after `WAIT_S` seconds.
@@ -62,10 +62,10 @@ class ConsoleConnections:
         Raises:
             NotFound: The console is closed.
         """
-        line = self._get_connection(name)
+        console = self._get_connection(name)
         try:
             async with asyncio.timeout(WAIT_S):
-                data = await line.reader.read(READ_BYTES)
+                data = await console.reader.read(READ_BYTES)
         except TimeoutError:
             return b""
         except OSError:
@@ -77,14 +77,14 @@ class ConsoleConnections:
 
     async def write(self, name: str, data: bytes) -> None:
         """Send input to a console, or raise NotFound if it is closed."""
-        line = self._get_connection(name)
+        console = self._get_connection(name)
         with contextlib.suppress(OSError):  # The next read reports the closed connection.
-            line.writer.write(data)
-            await line.writer.drain()
+            console.writer.write(data)
+            await console.writer.drain()
 
     def close(self, name: str) -> None:
         """Close a console. This is idempotent."""
-        line = self._connections.pop(name, None)
-        if line is not None:
-            line.closing.cancel()
-            line.writer.close()
+        console = self._connections.pop(name, None)
+        if console is not None:
+            console.closing.cancel()
+            console.writer.close()

@@ -47,19 +47,19 @@ def notify_guest(monitor: Monitor, disk: Disk) -> None:
             return True
         return False
 
-    def move(old: str, fresh: str) -> None:
-        execute("blockdev-add", **connection(disk, fresh))
-        execute("blockdev-reopen", options=[reopen_options(disk, top, fresh)])
+    def move(old: str, new: str) -> None:
+        execute("blockdev-add", **connection(disk, new))
+        execute("blockdev-reopen", options=[reopen_options(disk, format_node, new)])
         execute("blockdev-del", **{"node-name": old})
 
-    top, below = nodes_of(execute("query-block"), disk.attachment_id)
-    spare = below + TEMPORARY_NODE_SUFFIX
-    if not is_used(spare):
-        move(below, spare)
-    if is_used(below):
-        raise Unavailable("Monitor", f"{below} is still in use")
-    move(spare, below)
-    execute("block_resize", **{"node-name": top, "size": disk.size_bytes})
+    format_node, storage_node = nodes_of(execute("query-block"), disk.attachment_id)
+    temporary_node = storage_node + TEMPORARY_NODE_SUFFIX
+    if not is_used(temporary_node):
+        move(storage_node, temporary_node)
+    if is_used(storage_node):
+        raise Unavailable("Monitor", f"{storage_node} is still in use")
+    move(temporary_node, storage_node)
+    execute("block_resize", **{"node-name": format_node, "size": disk.size_bytes})
 
 
 def nodes_of(devices: list[dict[str, Any]], attachment_id: str) -> tuple[str, str]:
@@ -71,8 +71,8 @@ def nodes_of(devices: list[dict[str, Any]], attachment_id: str) -> tuple[str, st
     alias_part = f"/{ALIAS}{attachment_id}/"
     for device in devices:
         if alias_part in f"{device.get('qdev', '')}/":
-            top = str(device["inserted"]["node-name"])
-            return top, top.removesuffix("format") + "storage"
+            format_node = str(device["inserted"]["node-name"])
+            return format_node, format_node.removesuffix("format") + "storage"
     raise Unavailable("NoDisk", "the guest has no such disk")
 
 
@@ -94,13 +94,13 @@ def connection(disk: Disk, name: str) -> dict[str, Any]:
     }
 
 
-def reopen_options(disk: Disk, top: str, below: str) -> dict[str, Any]:
-    """Return `blockdev-reopen` options that put node `top` on connection `below`."""
+def reopen_options(disk: Disk, format_node: str, storage_node: str) -> dict[str, Any]:
+    """Return `blockdev-reopen` options that put node `format_node` on connection `storage_node`."""
     return {
-        "node-name": top,
+        "node-name": format_node,
         "read-only": disk.read_only,
         "cache": {"direct": True, "no-flush": False},
         "discard": "unmap",
         "driver": "raw",
-        "file": below,
+        "file": storage_node,
     }

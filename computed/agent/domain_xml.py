@@ -86,25 +86,25 @@ def variables_path(directory: str, server_id: str) -> str:
     return f"{directory}/{server_id}{VARIABLES}"
 
 
-def domain_xml(domain: Domain, around: HostSettings) -> str:
+def domain_xml(domain: Domain, host_settings: HostSettings) -> str:
     """Return the complete domain XML of a guest."""
-    root = etree.Element("domain", type=around.kind)
+    root = etree.Element("domain", type=host_settings.kind)
     _text(root, "name", domain.name)
     _text(root, "uuid", domain.server_id)
     _text(root, "memory", str(domain.memory_mb * KIB_PER_MIB), unit="KiB")
     _text(root, "vcpu", str(domain.vcpus))
     root.append(_sysinfo(domain.server_id))
     system = etree.SubElement(root, "os")
-    _text(system, "type", "hvm", arch="x86_64", machine=machine_of(domain, around))
+    _text(system, "type", "hvm", arch="x86_64", machine=machine_of(domain, host_settings))
     etree.SubElement(system, "smbios", mode="sysinfo")
     if domain.firmware == UEFI:
-        _text(system, "loader", around.uefi.code, readonly="yes", type="pflash")
-        path = variables_path(around.directory, domain.server_id)
-        _text(system, "nvram", path, template=around.uefi.variables)
+        _text(system, "loader", host_settings.uefi.code, readonly="yes", type="pflash")
+        path = variables_path(host_settings.directory, domain.server_id)
+        _text(system, "nvram", path, template=host_settings.uefi.variables)
     features = etree.SubElement(root, "features")
     etree.SubElement(features, "acpi")
     etree.SubElement(features, "apic")
-    _processor(root, around.kind)
+    _processor(root, host_settings.kind)
     etree.SubElement(root, "clock", offset="localtime" if domain.local_time else "utc")
     for name, action in (
         ("on_poweroff", "destroy"),
@@ -112,13 +112,13 @@ def domain_xml(domain: Domain, around: HostSettings) -> str:
         ("on_crash", "destroy"),
     ):
         _text(root, name, action)
-    _devices(etree.SubElement(root, "devices"), domain, around)
+    _devices(etree.SubElement(root, "devices"), domain, host_settings)
     return serialize_xml(root)
 
 
-def machine_of(domain: Domain, around: HostSettings) -> str:
+def machine_of(domain: Domain, host_settings: HostSettings) -> str:
     """Return a guest's machine type, falling back to the host's default."""
-    return domain.machine if domain.machine in MACHINES else around.machine
+    return domain.machine if domain.machine in MACHINES else host_settings.machine
 
 
 def _text(parent: etree._Element, name: str, text: str, **attributes: str) -> None:
@@ -133,8 +133,8 @@ def _sysinfo(server_id: str) -> etree._Element:
     return sysinfo
 
 
-def _processor(root: etree._Element, kind: str) -> None:
-    if kind == "kvm":
+def _processor(root: etree._Element, virt_type: str) -> None:
+    if virt_type == "kvm":
         etree.SubElement(root, "cpu", mode="host-passthrough", check="none", migratable="on")
         return
     processor = etree.SubElement(root, "cpu", mode="maximum", check="none")
@@ -143,27 +143,27 @@ def _processor(root: etree._Element, kind: str) -> None:
     )  # Five-level paging is expensive under software emulation.
 
 
-def _devices(devices: etree._Element, domain: Domain, around: HostSettings) -> None:
+def _devices(devices: etree._Element, domain: Domain, host_settings: HostSettings) -> None:
     if (
-        machine_of(domain, around) == "q35"
+        machine_of(domain, host_settings) == "q35"
     ):  # Without spare root ports, q35 has no slots for hot-plugged devices.
-        for at, model in enumerate(("pcie-root", *("pcie-root-port",) * PORTS)):
-            etree.SubElement(devices, "controller", type="pci", model=model, index=str(at))
+        for index, model in enumerate(("pcie-root", *("pcie-root-port",) * PORTS)):
+            etree.SubElement(devices, "controller", type="pci", model=model, index=str(index))
     scsi_drive = domain.config_drive and domain.config_drive_bus == "scsi"
     if scsi_drive or any(disk.bus == "scsi" for disk in domain.disks):
         etree.SubElement(devices, "controller", type="scsi", model="virtio-scsi")
     for disk in domain.disks:
         devices.append(disk_element(disk))
     if domain.config_drive:
-        devices.append(_config_drive(domain, around))
+        devices.append(_config_drive(domain, host_settings))
     for interface in domain.interfaces:
         devices.append(interface_element(interface))
     serial = etree.SubElement(devices, "serial", type="unix")
     etree.SubElement(
-        serial, "source", mode="bind", path=serial_socket(around.directory, domain.server_id)
+        serial, "source", mode="bind", path=serial_socket(host_settings.directory, domain.server_id)
     )
     etree.SubElement(
-        serial, "log", file=serial_log(around.directory, domain.server_id), append="on"
+        serial, "log", file=serial_log(host_settings.directory, domain.server_id), append="on"
     )
     if domain.guest_agent:
         channel = etree.SubElement(devices, "channel", type="unix")
@@ -171,7 +171,7 @@ def _devices(devices: etree._Element, domain: Domain, around: HostSettings) -> N
         etree.SubElement(channel, "target", type="virtio", name=AGENT)
     etree.SubElement(etree.SubElement(devices, "video"), "model", type="vga")
     graphics = etree.SubElement(devices, "graphics", type="vnc")
-    path = console_socket(around.directory, domain.server_id)
+    path = console_socket(host_settings.directory, domain.server_id)
     etree.SubElement(graphics, "listen", type="socket", socket=path)
     etree.SubElement(devices, "input", type="tablet", bus="usb")
     random = etree.SubElement(devices, "rng", model="virtio")
@@ -220,13 +220,13 @@ def interface_element(interface: Interface) -> etree._Element:
     return element
 
 
-def _config_drive(domain: Domain, around: HostSettings) -> etree._Element:
+def _config_drive(domain: Domain, host_settings: HostSettings) -> etree._Element:
     """Return the config drive as a CD-ROM, so that it takes no disk name in the guest."""
     element = etree.Element("disk", type="file", device="cdrom")
     etree.SubElement(element, "driver", name="qemu", type="raw")
-    etree.SubElement(element, "source", file=config_drive_path(around.directory, domain.server_id))
+    etree.SubElement(element, "source", file=config_drive_path(host_settings.directory, domain.server_id))
     bus, used = domain.config_drive_bus, {disk.device for disk in domain.disks}
-    if bus == "ide" and ("hdd" in used or machine_of(domain, around) == "q35"):
+    if bus == "ide" and ("hdd" in used or machine_of(domain, host_settings) == "q35"):
         bus = "sata"
     # libvirt derives the slot from the name; hdd and sdf are the last of the first controller.
     name = {"ide": "hdd", "sata": "sdf"}.get(bus, "sdz")
@@ -307,16 +307,16 @@ def with_current_paths(xml: str, disks: Iterable[Disk], files: Iterable[str]) ->
     Files are matched by base name, because the data directory may have been moved.
     """
     root, changed = _parse_xml(xml), False
-    now = {ALIAS + disk.attachment_id: disk_element(disk).find("source") for disk in disks}
+    current_sources = {ALIAS + disk.attachment_id: disk_element(disk).find("source") for disk in disks}
     for element in root.iterfind("devices/disk"):
-        alias, before = element.find("alias"), element.find("source")
-        source = None if alias is None else now.get(alias.get("name", ""))
+        alias, old_source = element.find("alias"), element.find("source")
+        source = None if alias is None else current_sources.get(alias.get("name", ""))
         if (
             source is not None
-            and before is not None
-            and _export_address(source) != _export_address(before)
+            and old_source is not None
+            and _export_address(source) != _export_address(old_source)
         ):
-            element.replace(before, source)
+            element.replace(old_source, source)
             changed = True
     paths = {file_path.rpartition("/")[2]: file_path for file_path in files}
     for element in root.iter("source", "log", "graphics", "listen"):

@@ -91,10 +91,10 @@ def check(domain: Domain) -> None:
 def with_disk(disks: Iterable[Disk], disk: Disk) -> tuple[Disk, ...]:
     """Return the disks with one added, shifting the boot order if its index is taken."""
     existing = tuple(disks)
-    first = disk.boot_index
-    if first >= 0 and any(other.boot_index == first for other in existing):
+    boot_index = disk.boot_index
+    if boot_index >= 0 and any(other.boot_index == boot_index for other in existing):
         existing = tuple(
-            replace(other, boot_index=other.boot_index + (other.boot_index >= first))
+            replace(other, boot_index=other.boot_index + (other.boot_index >= boot_index))
             for other in existing
         )
     return (*existing, disk)
@@ -113,17 +113,17 @@ class FakeHypervisor:
         self.refused: list[str] = []
         self.verbs: Counter[str] = Counter()
 
-    def _machine(self, verb: str, server_id: str) -> Machine:
-        self._record_call(verb)
-        machine = self.machines.get(server_id)
-        if machine is None:
+    def _machine(self, operation: str, server_id: str) -> Machine:
+        self._record_call(operation)
+        guest = self.machines.get(server_id)
+        if guest is None:
             raise NotFound("NoMachine", f"there is no guest for server {server_id}")
-        return machine
+        return guest
 
-    def _record_call(self, verb: str) -> None:
-        if verb in self.failing:
-            raise self.failing[verb]
-        self.verbs[verb] += 1
+    def _record_call(self, operation: str) -> None:
+        if operation in self.failing:
+            raise self.failing[operation]
+        self.verbs[operation] += 1
 
     async def capacity(self) -> Capacity:
         return self._capacity
@@ -133,81 +133,81 @@ class FakeHypervisor:
         return {
             server_id: Observed(
                 server_id,
-                machine.power,
-                disks=tuple(machine.disks),
-                interfaces=tuple(machine.interfaces),
-                vnc_port=5900 if machine.power == RUNNING else 0,
-                started_us=machine.started_us,
+                guest.power,
+                disks=tuple(guest.disks),
+                interfaces=tuple(guest.interfaces),
+                vnc_port=5900 if guest.power == RUNNING else 0,
+                started_us=guest.started_us,
             )
-            for server_id, machine in self.machines.items()
+            for server_id, guest in self.machines.items()
         }
 
     async def define(self, domain: Domain) -> None:
         """Create or update a guest's definition."""
         self._record_call("define")
-        machine = self.machines.get(domain.server_id) or Machine(domain)
-        self._define(machine, domain)
-        self.machines[domain.server_id] = machine
+        guest = self.machines.get(domain.server_id) or Machine(domain)
+        self._define(guest, domain)
+        self.machines[domain.server_id] = guest
 
-    def _define(self, machine: Machine, domain: Domain) -> None:
+    def _define(self, guest: Machine, domain: Domain) -> None:
         try:
-            machine.define(domain)
+            guest.define(domain)
         except Refused as error:
-            self.refused.append(f"{machine.domain.name}: {error.message}")
+            self.refused.append(f"{guest.domain.name}: {error.message}")
             raise
 
     async def start(self, server_id: str) -> None:
         """Power the guest on."""
-        machine = self._machine("start", server_id)
-        if machine.power in OFF:
-            machine.power, machine.frozen = RUNNING, False
-            machine.boots += 1
-            machine.booted = tuple(machine.disks)
-            machine.started_us = self._env.wall_us()
-            machine.log += LOG.format(name=machine.domain.name)
+        guest = self._machine("start", server_id)
+        if guest.power in OFF:
+            guest.power, guest.frozen = RUNNING, False
+            guest.boots += 1
+            guest.booted = tuple(guest.disks)
+            guest.started_us = self._env.wall_us()
+            guest.log += LOG.format(name=guest.domain.name)
 
     async def shutdown(self, server_id: str) -> None:
         """Press the power button, which stops the guest unless it is in `ignores_shutdown`."""
-        machine = self._machine("shutdown", server_id)
-        if machine.power == RUNNING and server_id not in self.ignores_shutdown:
-            machine.power = STOPPED
-            machine.define(machine.domain)
+        guest = self._machine("shutdown", server_id)
+        if guest.power == RUNNING and server_id not in self.ignores_shutdown:
+            guest.power = STOPPED
+            guest.define(guest.domain)
 
     async def stop(self, server_id: str) -> None:
         """Power the guest off."""
-        machine = self._machine("stop", server_id)
-        machine.power = STOPPED
-        machine.define(machine.domain)
+        guest = self._machine("stop", server_id)
+        guest.power = STOPPED
+        guest.define(guest.domain)
 
     async def reset(self, server_id: str) -> None:
         """Reset the guest."""
-        machine = self._machine("reset", server_id)
-        if machine.power in OFF:
+        guest = self._machine("reset", server_id)
+        if guest.power in OFF:
             raise Unavailable("NotRunning", "the guest is powered off")
-        machine.power = RUNNING
-        machine.boots += 1
+        guest.power = RUNNING
+        guest.boots += 1
 
     async def pause(self, server_id: str) -> None:
         """Pause the guest's CPUs."""
-        machine = self._machine("pause", server_id)
-        if machine.power == RUNNING:
-            machine.power = PAUSED
+        guest = self._machine("pause", server_id)
+        if guest.power == RUNNING:
+            guest.power = PAUSED
 
     async def resume(self, server_id: str, disks: Sequence[Disk] = ()) -> None:
         """Resume a paused or suspended guest."""
-        machine = self._machine("resume", server_id)
-        if machine.power == SUSPENDED:
-            machine.disks |= {
-                disk.attachment_id: disk for disk in disks if disk.attachment_id in machine.disks
+        guest = self._machine("resume", server_id)
+        if guest.power == SUSPENDED:
+            guest.disks |= {
+                disk.attachment_id: disk for disk in disks if disk.attachment_id in guest.disks
             }
-        if machine.power in {PAUSED, SUSPENDED}:
-            machine.power = RUNNING
+        if guest.power in {PAUSED, SUSPENDED}:
+            guest.power = RUNNING
 
     async def suspend(self, server_id: str) -> None:
         """Save the guest's memory and power it off."""
-        machine = self._machine("suspend", server_id)
-        if machine.power in {RUNNING, PAUSED}:
-            machine.power = SUSPENDED
+        guest = self._machine("suspend", server_id)
+        if guest.power in {RUNNING, PAUSED}:
+            guest.power = SUSPENDED
 
     async def destroy(self, server_id: str) -> None:
         """Delete the guest."""
@@ -215,61 +215,61 @@ class FakeHypervisor:
         self.machines.pop(server_id, None)
 
     async def attach_disk(self, server_id: str, disk: Disk) -> None:
-        machine = self._machine("attach_disk", server_id)
-        if disk.attachment_id in machine.disks:
+        guest = self._machine("attach_disk", server_id)
+        if disk.attachment_id in guest.disks:
             return
-        if machine.power not in OFF and (disk.bus not in PLUGGABLE or disk.kind != "disk"):
-            self.refused.append(f"{machine.domain.name}: a {disk.bus} {disk.kind} while it runs")
+        if guest.power not in OFF and (disk.bus not in PLUGGABLE or disk.kind != "disk"):
+            self.refused.append(f"{guest.domain.name}: a {disk.bus} {disk.kind} while it runs")
             raise Refused("BadMachine", f"disk bus '{disk.bus}' cannot be hotplugged.")
-        if all(other.attachment_id != disk.attachment_id for other in machine.domain.disks):
-            disks = with_disk(machine.domain.disks, disk)
-            self._define(machine, replace(machine.domain, disks=disks))
-        machine.disks[disk.attachment_id] = disk
+        if all(other.attachment_id != disk.attachment_id for other in guest.domain.disks):
+            disks = with_disk(guest.domain.disks, disk)
+            self._define(guest, replace(guest.domain, disks=disks))
+        guest.disks[disk.attachment_id] = disk
 
     async def detach_disk(self, server_id: str, attachment_id: str) -> None:
-        machine = self._machine("detach_disk", server_id)
-        left = tuple(disk for disk in machine.domain.disks if disk.attachment_id != attachment_id)
-        machine.define(replace(machine.domain, disks=left))
-        if attachment_id in machine.disks:
-            self._check_can_unplug(machine)
-            del machine.disks[attachment_id]
+        guest = self._machine("detach_disk", server_id)
+        remaining = tuple(disk for disk in guest.domain.disks if disk.attachment_id != attachment_id)
+        guest.define(replace(guest.domain, disks=remaining))
+        if attachment_id in guest.disks:
+            self._check_can_unplug(guest)
+            del guest.disks[attachment_id]
 
-    def _check_can_unplug(self, machine: Machine) -> None:
+    def _check_can_unplug(self, guest: Machine) -> None:
         """Raise Unavailable if the guest is paused, because it cannot release a device."""
-        if machine.power == PAUSED:
+        if guest.power == PAUSED:
             raise Unavailable("StillPlugged", "the guest has not released the device yet")
 
     async def resize_disk(self, server_id: str, disk: Disk) -> None:
         self._machine("resize_disk", server_id).disks[disk.attachment_id] = disk
 
     async def attach_interface(self, server_id: str, interface: Interface) -> None:
-        machine = self._machine("attach_interface", server_id)
-        existing = machine.domain.interfaces
+        guest = self._machine("attach_interface", server_id)
+        existing = guest.domain.interfaces
         if all(other.port_id != interface.port_id for other in existing):
-            self._define(machine, replace(machine.domain, interfaces=(*existing, interface)))
-        machine.interfaces[interface.port_id] = interface
+            self._define(guest, replace(guest.domain, interfaces=(*existing, interface)))
+        guest.interfaces[interface.port_id] = interface
 
     async def detach_interface(self, server_id: str, port_id: str) -> None:
-        machine = self._machine("detach_interface", server_id)
-        left = tuple(
-            interface for interface in machine.domain.interfaces if interface.port_id != port_id
+        guest = self._machine("detach_interface", server_id)
+        remaining = tuple(
+            interface for interface in guest.domain.interfaces if interface.port_id != port_id
         )
-        machine.define(replace(machine.domain, interfaces=left))
-        if port_id in machine.interfaces:
-            self._check_can_unplug(machine)
-            del machine.interfaces[port_id]
+        guest.define(replace(guest.domain, interfaces=remaining))
+        if port_id in guest.interfaces:
+            self._check_can_unplug(guest)
+            del guest.interfaces[port_id]
 
     async def console_log(self, server_id: str) -> bytes:
         return self._machine("console_log", server_id).log.encode()
 
     async def console(self, server_id: str, kind: str) -> socket.socket:
         """Open a console that sends a VNC greeting or a serial login prompt."""
-        machine = self._machine("console", server_id)
-        if machine.power != RUNNING:
+        guest = self._machine("console", server_id)
+        if guest.power != RUNNING:
             raise NotFound("NoConsole", "the console is not available")
-        client_end, end = socket.socketpair()
-        end.sendall(GREETING if kind == SCREEN else PROMPT)
-        machine.consoles.append(end)
+        client_end, guest_end = socket.socketpair()
+        guest_end.sendall(GREETING if kind == SCREEN else PROMPT)
+        guest.consoles.append(guest_end)
         return client_end
 
     async def screenshot(self, server_id: str) -> bytes:
@@ -279,87 +279,87 @@ class FakeHypervisor:
 
     async def set_password(self, server_id: str, user: str, password: str) -> None:
         """Record a password if the guest is running and has a guest agent."""
-        machine = self._machine("set_password", server_id)
-        if not machine.domain.guest_agent or machine.power != RUNNING:
+        guest = self._machine("set_password", server_id)
+        if not guest.domain.guest_agent or guest.power != RUNNING:
             raise Unavailable("NoAgent", "the guest agent does not respond")
-        machine.passwords[user] = password
+        guest.passwords[user] = password
 
     async def freeze(self, server_id: str) -> int:
         """Freeze the guest's only file system."""
-        machine = self._machine("freeze", server_id)
-        if not machine.domain.guest_agent or machine.power != RUNNING:
+        guest = self._machine("freeze", server_id)
+        if not guest.domain.guest_agent or guest.power != RUNNING:
             raise Unavailable("NoAgent", "the guest agent does not respond")
-        machine.frozen = True
+        guest.frozen = True
         return 1
 
     async def thaw(self, server_id: str) -> int:
         """Thaw the guest's only file system."""
-        machine = self._machine("thaw", server_id)
-        if machine.power in OFF:
+        guest = self._machine("thaw", server_id)
+        if guest.power in OFF:
             return 0
-        if not machine.domain.guest_agent or machine.power != RUNNING:
+        if not guest.domain.guest_agent or guest.power != RUNNING:
             raise Unavailable("NoAgent", "the guest agent does not respond")
-        was_frozen, machine.frozen = machine.frozen, False
+        was_frozen, guest.frozen = guest.frozen, False
         return int(was_frozen)
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
         """Return diagnostics in the format of microversion 2.48."""
-        machine = self._machine("diagnostics", server_id)
-        domain = machine.domain
+        guest = self._machine("diagnostics", server_id)
+        domain = guest.domain
         return {
-            "state": machine.power if machine.power in {RUNNING, PAUSED} else "shutdown",
+            "state": guest.power if guest.power in {RUNNING, PAUSED} else "shutdown",
             "driver": "libvirt",
             "hypervisor": "fake",
             "hypervisor_os": "linux",
-            "uptime": max(0, self._env.wall_us() - machine.started_us) // 1_000_000,
+            "uptime": max(0, self._env.wall_us() - guest.started_us) // 1_000_000,
             "config_drive": bool(domain.config_drive),
             "num_cpus": domain.vcpus,
-            "num_nics": len(machine.interfaces),
-            "num_disks": len(machine.disks),
+            "num_nics": len(guest.interfaces),
+            "num_disks": len(guest.disks),
             "memory_details": {"maximum": domain.memory_mb, "used": domain.memory_mb},
             "cpu_details": [
                 {"id": number, "time": 0, "utilisation": 0} for number in range(domain.vcpus)
             ],
             "nic_details": [
                 {"mac_address": interface.mac, "rx_octets": 0, "rx_packets": 0, "tx_octets": 0}
-                for interface in machine.interfaces.values()
+                for interface in guest.interfaces.values()
             ],
             "disk_details": [
                 {"read_bytes": 0, "read_requests": 0, "write_bytes": 0, "write_requests": 0}
-                for _ in machine.disks
+                for _ in guest.disks
             ],
         }
 
     async def statistics(self) -> dict[str, dict[str, Any]]:
         """Return synthetic statistics, with CPU use set by `load` and light I/O."""
         self._record_call("statistics")
-        return {name: self._statistics(machine) for name, machine in self.machines.items()}
+        return {name: self._statistics(guest) for name, guest in self.machines.items()}
 
-    def _statistics(self, machine: Machine) -> dict[str, Any]:
-        domain = machine.domain
+    def _statistics(self, guest: Machine) -> dict[str, Any]:
+        domain = guest.domain
         sizes = {"vcpu.maximum": domain.vcpus, "balloon.maximum": domain.memory_mb * 1024}
-        if machine.power in OFF or machine.power == SUSPENDED:
+        if guest.power in OFF or guest.power == SUSPENDED:
             return {"state.state": 5, **sizes}
-        up_us = max(0, self._env.wall_us() - machine.started_us)
-        used_ns = int(up_us * 1000 * machine.load)
+        uptime_us = max(0, self._env.wall_us() - guest.started_us)
+        used_ns = int(uptime_us * 1000 * guest.load)
         counters: dict[str, Any] = {
-            "state.state": 3 if machine.power == PAUSED else 1,
+            "state.state": 3 if guest.power == PAUSED else 1,
             "cpu.time": used_ns * domain.vcpus,
             "vcpu.current": domain.vcpus,
-            **{f"vcpu.{at}.time": used_ns for at in range(domain.vcpus)},
+            **{f"vcpu.{index}.time": used_ns for index in range(domain.vcpus)},
             **sizes,
             "balloon.current": domain.memory_mb * 1024,
             "balloon.rss": domain.memory_mb * 512,
-            "block.count": len(machine.disks),
-            "net.count": len(machine.interfaces),
+            "block.count": len(guest.disks),
+            "net.count": len(guest.interfaces),
         }
-        for at, disk in enumerate(machine.disks.values()):
-            done = up_us // 1_000_000
-            counters |= {f"block.{at}.name": disk.device, f"block.{at}.capacity": disk.size_bytes}
-            counters |= {f"block.{at}.{way}.reqs": done for way in ("rd", "wr")}
-            counters |= {f"block.{at}.{way}.bytes": done * 4096 for way in ("rd", "wr")}
-        for at, interface in enumerate(machine.interfaces.values()):
-            counters |= {f"net.{at}.name": interface.tap}
-            counters |= {f"net.{at}.{way}.pkts": up_us // 1_000_000 for way in ("rx", "tx")}
-            counters |= {f"net.{at}.{way}.bytes": up_us // 10_000 for way in ("rx", "tx")}
+        for index, disk in enumerate(guest.disks.values()):
+            requests = uptime_us // 1_000_000
+            counters |= {f"block.{index}.name": disk.device, f"block.{index}.capacity": disk.size_bytes}
+            counters |= {f"block.{index}.{direction}.reqs": requests for direction in ("rd", "wr")}
+            counters |= {f"block.{index}.{direction}.bytes": requests * 4096 for direction in ("rd", "wr")}
+        for index, interface in enumerate(guest.interfaces.values()):
+            counters |= {f"net.{index}.name": interface.tap}
+            counters |= {f"net.{index}.{direction}.pkts": uptime_us // 1_000_000 for direction in ("rx", "tx")}
+            counters |= {f"net.{index}.{direction}.bytes": uptime_us // 10_000 for direction in ("rx", "tx")}
         return counters

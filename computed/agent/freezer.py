@@ -115,13 +115,13 @@ class Freezer:
 
     async def _thaw_after(self, server_id: str, delay_s: float) -> None:
         await asyncio.sleep(delay_s)
-        pause_s = RETRY_S
+        backoff_s = RETRY_S
         while True:
             async with self._locks[server_id]:
                 if await self._try_thaw(server_id) is not None:
                     return
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, RETRY_MAX_S)
+            await asyncio.sleep(backoff_s)
+            backoff_s = min(2 * backoff_s, RETRY_MAX_S)
 
     async def _try_thaw(self, server_id: str) -> int | None:
         """Return the number of thawed file systems, or None if the guest may still be frozen."""

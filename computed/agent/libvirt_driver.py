@@ -78,10 +78,10 @@ UNPLUG_POLL_S = 0.1
 class LibvirtHypervisor:
     """The libvirt driver for the guests of one host. It connects on first use."""
 
-    def __init__(self, env: Env, uri: str, around: HostSettings, capacity: Capacity) -> None:
+    def __init__(self, env: Env, uri: str, host_settings: HostSettings, capacity: Capacity) -> None:
         self._env = env
         self._uri = uri
-        self._host_settings = around
+        self._host_settings = host_settings
         self._capacity = capacity
         self._threads = ThreadPoolExecutor(THREADS, "libvirt")
         self._slow_call_pool = ThreadPoolExecutor(SLOW_CALL_THREADS, "lasting")
@@ -94,7 +94,7 @@ class LibvirtHypervisor:
         self._connection: Any = None
         self._started_us: dict[str, int] = {}
 
-    async def _run(self, work: Callable[[], T], threads: ThreadPoolExecutor | None = None) -> T:
+    async def _run(self, func: Callable[[], T], pool: ThreadPoolExecutor | None = None) -> T:
         """Run a blocking call in a thread.
 
         Errors from libvirt are converted to NotFound, Refused or Unavailable.
@@ -102,11 +102,11 @@ class LibvirtHypervisor:
 
         def guarded() -> T:
             try:
-                return work()
+                return func()
             except self._libvirt.libvirtError as error:
                 raise self._translate_error(error) from None
 
-        return await asyncio.get_running_loop().run_in_executor(threads or self._threads, guarded)
+        return await asyncio.get_running_loop().run_in_executor(pool or self._threads, guarded)
 
     def _translate_error(self, error: Any) -> RingstackError:
         code, message = error.get_error_code(), str(error.get_error_message())
@@ -127,13 +127,13 @@ class LibvirtHypervisor:
 
     def close(self) -> None:
         """Close the libvirt connection. The guests keep running."""
-        for threads in (
+        for pool in (
             self._threads,
             self._slow_call_pool,
             self._observe_pool,
             self._statistics_pool,
         ):
-            threads.shutdown(wait=True)
+            pool.shutdown(wait=True)
         if self._connection is not None:
             with contextlib.suppress(self._libvirt.libvirtError):
                 self._connection.close()
@@ -179,10 +179,10 @@ class LibvirtHypervisor:
             | libvirt.VIR_DOMAIN_STATS_INTERFACE
             | libvirt.VIR_DOMAIN_STATS_BLOCK
         )
-        nobody_waits = libvirt.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT
+        nowait_flag = libvirt.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT
 
         def measure() -> dict[str, dict[str, Any]]:
-            records = self._open().getAllDomainStats(stat_groups, nobody_waits)
+            records = self._open().getAllDomainStats(stat_groups, nowait_flag)
             return {domain.UUIDString(): stats for domain, stats in records}
 
         return await self._run(measure, self._statistics_pool)
@@ -310,9 +310,9 @@ class LibvirtHypervisor:
                 saved_xml = domain.managedSaveGetXMLDesc(
                     self._libvirt.VIR_DOMAIN_SAVE_IMAGE_XML_SECURE
                 )
-                now = with_current_paths(saved_xml, disks, self._files(server_id))
-                if now is not None:
-                    domain.managedSaveDefineXML(now)
+                updated_xml = with_current_paths(saved_xml, disks, self._files(server_id))
+                if updated_xml is not None:
+                    domain.managedSaveDefineXML(updated_xml)
                 domain.create()
 
         await self._run(work)
@@ -337,8 +337,8 @@ class LibvirtHypervisor:
 
     def _files(self, server_id: str) -> list[str]:
         """Return the paths of a guest's files on the host, with the serial log first."""
-        places = serial_log, config_drive_path, serial_socket, console_socket, variables_path
-        return [path_of(self._host_settings.directory, server_id) for path_of in places]
+        path_builders = serial_log, config_drive_path, serial_socket, console_socket, variables_path
+        return [path_of(self._host_settings.directory, server_id) for path_of in path_builders]
 
     def _destroy(self, server_id: str) -> None:
         libvirt, domain = self._libvirt, self._domain(server_id)
@@ -402,19 +402,19 @@ class LibvirtHypervisor:
         The whole domain is redefined, because a boot disk cannot be added to a definition
         individually.
         """
-        plain = serialize_xml(disk_element(msgspec.structs.replace(disk, boot_index=-1)))
+        hotplug_xml = serialize_xml(disk_element(msgspec.structs.replace(disk, boot_index=-1)))
         libvirt = self._libvirt
 
         def work() -> None:
             domain = self._domain(server_id)
-            coming = domain.XMLDesc(libvirt.VIR_DOMAIN_XML_INACTIVE)
-            if device_xml(coming, "disk", disk.attachment_id) is None:
-                self._open().defineXML(with_disk(coming, disk))
+            inactive_xml = domain.XMLDesc(libvirt.VIR_DOMAIN_XML_INACTIVE)
+            if device_xml(inactive_xml, "disk", disk.attachment_id) is None:
+                self._open().defineXML(with_disk(inactive_xml, disk))
             if (
                 domain.isActive()
                 and device_xml(domain.XMLDesc(), "disk", disk.attachment_id) is None
             ):
-                domain.attachDeviceFlags(plain, libvirt.VIR_DOMAIN_AFFECT_LIVE)
+                domain.attachDeviceFlags(hotplug_xml, libvirt.VIR_DOMAIN_AFFECT_LIVE)
 
         await self._run(work)
 
@@ -473,10 +473,10 @@ class LibvirtHypervisor:
         def work() -> bytes:
             stream = self._open().newStream()
             self._domain(server_id).screenshot(stream, 0)
-            pieces: list[bytes] = []
-            stream.recvAll(lambda _stream, data, _opaque: pieces.append(bytes(data)), None)
+            chunks: list[bytes] = []
+            stream.recvAll(lambda _stream, data, _opaque: chunks.append(bytes(data)), None)
             stream.finish()
-            return b"".join(pieces)
+            return b"".join(chunks)
 
         return await self._run(work)
 
@@ -578,12 +578,12 @@ def connect_console(path: str) -> socket.socket:
 
 def last_bytes(paths: Iterable[str], size: int) -> bytes:
     """Return the last `size` bytes of the concatenated files, skipping missing ones."""
-    pieces: list[bytes] = []
+    chunks: list[bytes] = []
     for path in paths:
         with contextlib.suppress(FileNotFoundError), Path(path).open("rb") as source:
             source.seek(max(0, source.seek(0, os.SEEK_END) - size))
-            pieces.append(source.read(size))
-    return b"".join(pieces)[-size:]
+            chunks.append(source.read(size))
+    return b"".join(chunks)[-size:]
 
 
 def remove_files(paths: Iterable[str]) -> None:

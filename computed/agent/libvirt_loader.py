@@ -42,7 +42,7 @@ def _load_from_debian(name: str) -> None:
     """Import one module from Debian's system Python without extending `sys.path`."""
     suffixes = ("cpython-{}{}-x86_64-linux-gnu.so".format(*sys.version_info), "py")
     module_path = next(
-        (DEBIAN / f"{name}.{end}" for end in suffixes if (DEBIAN / f"{name}.{end}").exists()), None
+        (DEBIAN / f"{name}.{suffix}" for suffix in suffixes if (DEBIAN / f"{name}.{suffix}").exists()), None
     )
     spec = (
         None if module_path is None else importlib.util.spec_from_file_location(name, module_path)

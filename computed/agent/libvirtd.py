@@ -194,9 +194,9 @@ class Libvirtd:
                 start_new_session=True,
             )
 
-    async def _wait(self, up: Callable[[], bool], program: str) -> None:
+    async def _wait(self, is_ready: Callable[[], bool], program: str) -> None:
         for _ in range(int(START_S / POLL_S)):
-            if up():
+            if is_ready():
                 return
             await asyncio.sleep(POLL_S)
         output_lines = (self._directory / "libvirtd.out").read_text(errors="replace").splitlines()

@@ -211,10 +211,10 @@ class Agent:
 
     def _pause_s(self) -> float:
         now_s = asyncio.get_running_loop().time()
-        soonest = min(
+        next_retry_s = min(
             (fault.after_s for fault in self._faults.values()), default=now_s + OBSERVE_EVERY_S
         )
-        return min(OBSERVE_EVERY_S, max(0.02, soonest - now_s))
+        return min(OBSERVE_EVERY_S, max(0.02, next_retry_s - now_s))
 
     async def reconcile_once(self) -> None:
         """Run one reconcile pass: observe, start the needed steps and report changes."""

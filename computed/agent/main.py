@@ -40,16 +40,16 @@ KIB = 1024
 RESERVED_MB = 512  # Host memory reserved for the cloud's own processes.
 
 
-def capacity_of(paths: HostPaths, kind: str) -> Capacity:
+def capacity_of(paths: HostPaths, virt_type: str) -> Capacity:
     """Return the resources that this machine offers to guests."""
     lines = Path("/proc/meminfo").read_text().splitlines()
     total_kib = next(int(line.split()[1]) for line in lines if line.startswith("MemTotal:"))
-    room = os.statvfs(paths.directory)
+    disk_stats = os.statvfs(paths.directory)
     return Capacity(
         vcpus=os.cpu_count() or 1,
         memory_mb=max(0, total_kib // KIB - RESERVED_MB),
-        disk_gb=room.f_blocks * room.f_frsize >> 30,
-        hypervisor_type=kind.upper(),
+        disk_gb=disk_stats.f_blocks * disk_stats.f_frsize >> 30,
+        hypervisor_type=virt_type.upper(),
         hypervisor_version=0,
         hostname=paths.host,
         host_ip=paths.address,
@@ -68,9 +68,9 @@ async def serve(data: Path) -> None:
     await ensure(host_namespace(installation))
     libvirtd = Libvirtd(paths.directory, host_namespace(installation))
     host_uuid = paths.host_uuid(env)
-    kind, _ = await asyncio.gather(acceleration.detect_accelerator(), libvirtd.start(host_uuid))
-    around = HostSettings(kind, str(paths.machines))
-    hypervisor = LibvirtHypervisor(env, libvirtd.uri, around, capacity_of(paths, kind))
+    virt_type, _ = await asyncio.gather(acceleration.detect_accelerator(), libvirtd.start(host_uuid))
+    host_settings = HostSettings(virt_type, str(paths.machines))
+    hypervisor = LibvirtHypervisor(env, libvirtd.uri, host_settings, capacity_of(paths, virt_type))
     link = ServiceLink.to_api(env, installation)
     api = LinkedApi(link, paths.host, installation)
     freezer = Freezer(lambda _: hypervisor, paths.machines)
@@ -78,29 +78,29 @@ async def serve(data: Path) -> None:
     rpc_server = await listen(
         env, installation, [paths.host], AgentRpc(env, lambda _: hypervisor, freezer)
     )
-    boots_max = None if kind == "kvm" else os.cpu_count()
-    memory = NvramStore(paths.machines, api)
+    boots_max = None if virt_type == "kvm" else os.cpu_count()
+    nvram = NvramStore(paths.machines, api)
     commands = CommandLog(paths.commands)
-    agent = Agent(paths.host, hypervisor, api, commands, boots_max=boots_max, memory=memory)
+    agent = Agent(paths.host, hypervisor, api, commands, boots_max=boots_max, memory=nvram)
 
     metrics_port = await daemon.serve_metrics(
         Metrics(lambda: {"compute_machines": len(agent.observed)})
     )
     daemon.report_ready({"metrics": metrics_port})
-    log.info("guests run by %s", "the processor" if kind == "kvm" else "software emulation")
+    log.info("guests run by %s", "the processor" if virt_type == "kvm" else "software emulation")
     meters_dir, get_statistics = paths.directory / METERS, hypervisor.statistics
     meters = partial(open_meters, env, paths.host, get_statistics, link, meters_dir, installation)
-    running = [
+    tasks = [
         asyncio.create_task(agent.run_forever()),
-        asyncio.create_task(memory.upload_forever()),
+        asyncio.create_task(nvram.upload_forever()),
         asyncio.create_task(measure_forever(meters)),
         asyncio.create_task(libvirtd.supervise(host_uuid)),
     ]
     stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
-    await daemon.while_running(stop_signal, running)
-    for task in running:
+    await daemon.while_running(stop_signal, tasks)
+    for task in tasks:
         task.cancel()
-    await asyncio.gather(*running, return_exceptions=True)
+    await asyncio.gather(*tasks, return_exceptions=True)
     rpc_server.close()
     await freezer.close()
     link.close()

@@ -109,14 +109,14 @@ def open_meters(
     return Meters(env, host, statistics, api, outbox, key)
 
 
-async def measure_forever(opened: Callable[[], Meters]) -> None:
+async def measure_forever(create_meters: Callable[[], Meters]) -> None:
     """Measure the host's guests until cancelled.
 
     All errors are logged and retried, because a metering failure must not stop the agent.
     """
     while True:
         try:
-            await opened().run_forever()
+            await create_meters().run_forever()
         except Exception:
             log.exception("guest metering is suspended")
         await asyncio.sleep(RETRY_S_MAX)
@@ -128,8 +128,8 @@ def next_poll_us(host: str, interval_s: int, now_us: int) -> int:
     Each host uses a fixed offset within the interval, derived from its name.
     """
     interval_us = interval_s * SECOND_US
-    place_us = interval_us // 10 + zlib.crc32(host.encode()) % 1000 * interval_us * 8 // 10_000
-    return (now_us - place_us) // interval_us * interval_us + interval_us + place_us
+    offset_us = interval_us // 10 + zlib.crc32(host.encode()) % 1000 * interval_us * 8 // 10_000
+    return (now_us - offset_us) // interval_us * interval_us + interval_us + offset_us
 
 
 class Meters:
@@ -193,9 +193,9 @@ class Meters:
             for server_id, stats in sorted(stats_by_server.items())
         )
         selected = tuple(enabled_readings(readings, meters))
-        now = {server_id: busy_ns(stats) for server_id, stats in stats_by_server.items()}
+        busy_by_server = {server_id: busy_ns(stats) for server_id, stats in stats_by_server.items()}
         self._cpu_samples = {
-            name: CpuSample(taken_us, ns) for name, ns in now.items() if ns is not None
+            name: CpuSample(taken_us, ns) for name, ns in busy_by_server.items() if ns is not None
         }
         outbox = self._outbox
         batch = Batch(self._host, outbox.number + 1, taken_us, outbox.digest, selected)
@@ -203,17 +203,17 @@ class Meters:
         self._batched.set()
 
     async def _send_forever(self) -> None:
-        pause_s = RETRY_S
+        backoff_s = RETRY_S
         while True:
             self._batched.clear()
             try:
                 await self.send()
             except (RingstackError, OSError) as error:
                 log.info("could not send measurements, will retry: %s", error)
-                await asyncio.sleep(pause_s)
-                pause_s = min(RETRY_S_MAX, pause_s * 2)
+                await asyncio.sleep(backoff_s)
+                backoff_s = min(RETRY_S_MAX, backoff_s * 2)
                 continue
-            pause_s = RETRY_S
+            backoff_s = RETRY_S
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SETTINGS_POLL_S):
                     await self._batched.wait()
@@ -225,17 +225,17 @@ class Meters:
             Unavailable: The API is unreachable.
             OSError: The outbox could not be accessed.
         """
-        first = self._outbox.first()
-        if first is None:
+        oldest = self._outbox.first()
+        if oldest is None:
             self._apply_settings(await self._api.settings())
-        while first is not None:
-            number, batch = first
+        while oldest is not None:
+            number, batch = oldest
             try:
                 self._apply_settings(await self._api.deliver(batch))
             except Refused as error:
                 log.error("batch %d was rejected: %s", number, error.message)
             self._outbox.remove(number)
-            first = self._outbox.first()
+            oldest = self._outbox.first()
 
     def _apply_settings(self, settings: Settings) -> None:
         self._settings = settings

@@ -75,8 +75,8 @@ class NvramStore:
         """
         path = self._path(server_id)
         try:
-            written = path.stat().st_mtime_ns
-            if self._uploaded.get(server_id) == written:
+            mtime_ns = path.stat().st_mtime_ns
+            if self._uploaded.get(server_id) == mtime_ns:
                 return
             data = await asyncio.to_thread(lambda: zlib.compress(path.read_bytes(), 1))
         except FileNotFoundError:  # The guest has no variables file.
@@ -86,15 +86,15 @@ class NvramStore:
         # The server was deleted or has moved to a host with newer variables.
         except NotFound:
             return
-        self._uploaded[server_id] = written
+        self._uploaded[server_id] = mtime_ns
 
     async def upload_forever(self) -> None:
         """Upload all changed variable files every `EVERY_S` seconds."""
         while True:
             await asyncio.sleep(EVERY_S)
             names = {path.stem for path in self._directory.glob("*" + VARIABLES)}
-            for gone in self._uploaded.keys() - names:
-                del self._uploaded[gone]
+            for deleted_id in self._uploaded.keys() - names:
+                del self._uploaded[deleted_id]
             for server_id in sorted(names):
                 try:
                     await self.store(server_id)
@@ -104,11 +104,11 @@ class NvramStore:
 
 def _decompress(data: bytes) -> bytes:
     """Decompress untrusted data from another host with a size limit, or raise Corrupt."""
-    unpacker = zlib.decompressobj()
+    decompressor = zlib.decompressobj()
     try:
-        variables = unpacker.decompress(data, FILE_BYTES_MAX)
+        variables = decompressor.decompress(data, FILE_BYTES_MAX)
     except zlib.error as error:
         raise Corrupt("Firmware", f"the UEFI variables cannot be decompressed: {error}") from None
-    if not unpacker.eof:
+    if not decompressor.eof:
         raise Corrupt("Firmware", "the UEFI variable data is cut off or too large")
     return variables

@@ -45,16 +45,16 @@ class Outbox:
         self._bytes: dict[int, int] = {}  # Sizes of the queued batches, by number, in order.
         self.number, self.digest = first - 1, b""  # Number and digest of the last batch.
         self._sent: Path | None = None
-        names = sorted(directory.glob(NUMBER + "*"))
-        for path in names:
+        paths = sorted(directory.glob(NUMBER + "*"))
+        for path in paths:
             if path.suffix == SENT:
                 self._sent = path
             elif not path.suffix:
                 self._bytes[int(path.name)] = path.stat().st_size
-        if names:
-            self.number = int(names[-1].name[:12])
+        if paths:
+            self.number = int(paths[-1].name[:12])
             try:
-                self.digest = digest(names[-1].read_bytes())
+                self.digest = digest(paths[-1].read_bytes())
             except OSError as error:  # The next batch then starts a new chain for this node.
                 log.error("could not read the last batch: %s", error)
 

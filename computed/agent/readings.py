@@ -57,8 +57,8 @@ def cpu_ns(stats: Statistics) -> int | None:
     Without per-vCPU counters, this is the time of the whole domain, including device emulation.
     """
     count = stats.get("vcpu.maximum", 0)
-    each = [stats.get(f"vcpu.{at}.time") for at in range(count)]
-    vcpu_times = [time_ns for time_ns in each if time_ns is not None]
+    reported_times = [stats.get(f"vcpu.{index}.time") for index in range(count)]
+    vcpu_times = [time_ns for time_ns in reported_times if time_ns is not None]
     if vcpu_times and len(vcpu_times) == stats.get("vcpu.current", count):
         return int(sum(vcpu_times))
     domain_time: int | None = stats.get("cpu.time")
@@ -71,7 +71,7 @@ def busy_ns(stats: Statistics) -> int | None:
     if used_ns is None:
         return None
     count = stats.get("vcpu.maximum", 0)
-    return used_ns + int(sum(stats.get(f"vcpu.{at}.delay", 0) for at in range(count)))
+    return used_ns + int(sum(stats.get(f"vcpu.{index}.delay", 0) for index in range(count)))
 
 
 def cpu_util(before: CpuSample | None, now: CpuSample, vcpus: int) -> float | None:
@@ -81,8 +81,8 @@ def cpu_util(before: CpuSample | None, now: CpuSample, vcpus: int) -> float | No
     """
     if before is None or now.at_us <= before.at_us or now.busy_ns < before.busy_ns or vcpus < 1:
         return None
-    share = (now.busy_ns - before.busy_ns) / ((now.at_us - before.at_us) * 1000 * vcpus)
-    return min(100.0, 100 * share)
+    fraction = (now.busy_ns - before.busy_ns) / ((now.at_us - before.at_us) * 1000 * vcpus)
+    return min(100.0, 100 * fraction)
 
 
 def server_readings(
@@ -108,11 +108,11 @@ def device_readings(server_id: str, stats: Statistics) -> Iterator[Reading]:
         ("block", DISK, DISK_METERS),
         ("net", INTERFACE, INTERFACE_METERS),
     ):
-        for at in range(stats.get(f"{group}.count", 0)):
-            part = stats.get(f"{group}.{at}.name")
-            values = {name: stats.get(f"{group}.{at}.{key}") for name, key in meters.items()}
-            if part and (present := _drop_missing(values)):
-                yield Reading(server_id, kind, str(part), present)
+        for index in range(stats.get(f"{group}.count", 0)):
+            device = stats.get(f"{group}.{index}.name")
+            values = {name: stats.get(f"{group}.{index}.{key}") for name, key in meters.items()}
+            if device and (present := _drop_missing(values)):
+                yield Reading(server_id, kind, str(device), present)
 
 
 def _drop_missing(values: Mapping[str, float | None]) -> dict[str, float]:

@@ -79,56 +79,56 @@ def steps(
     planned: list[Step] = []
     for server in desired.servers:
         guest = observed.get(server.server_id) or Observed(server.server_id, ABSENT)
-        carried_out = max(done.get(server.server_id, 0), guest.command_done)
-        planned += server_steps(server, guest, carried_out)
+        last_completed = max(done.get(server.server_id, 0), guest.command_done)
+        planned += server_steps(server, guest, last_completed)
     return planned
 
 
-def server_steps(desired: DesiredServer, observed: Observed, carried_out: int) -> list[Step]:
+def server_steps(desired: DesiredServer, observed: Observed, last_completed: int) -> list[Step]:
     """Return the steps to run now for one server."""
-    domain, name = desired.domain, desired.server_id
+    domain, server_id = desired.domain, desired.server_id
     if domain is None or desired.power == ABSENT:
-        return [Step(name, DESTROY)] if observed.power != ABSENT else []
+        return [Step(server_id, DESTROY)] if observed.power != ABSENT else []
     attachment_ids = {disk.attachment_id for disk in domain.disks}
     commands = [
         command
         for command in desired.commands
-        if command.id > carried_out
+        if command.id > last_completed
         and (command.kind != COMMAND_RESIZE or command.argument in attachment_ids)
     ]
     power = power_steps(desired, domain, observed.power, commands)
     verbs = {step.verb for step in power}
     device_steps: list[Step] = []
     if observed.power == ABSENT:
-        device_steps.append(Step(name, DEFINE, domain=domain))
+        device_steps.append(Step(server_id, DEFINE, domain=domain))
     elif verbs <= AFTER_DEVICE_STEPS:
         device_steps += hotplug_steps(desired, domain, observed)
     # A suspended guest cannot be notified, so its disks are resized after it resumes.
-    asleep = SUSPEND in verbs or (observed.power == SUSPENDED and not power)
-    return device_steps + power + ([] if asleep else resize_steps(domain, commands))
+    suspended = SUSPEND in verbs or (observed.power == SUSPENDED and not power)
+    return device_steps + power + ([] if suspended else resize_steps(domain, commands))
 
 
 def hotplug_steps(desired: DesiredServer, domain: Domain, observed: Observed) -> list[Step]:
     """Return the steps that reconcile a guest's devices, with detaches first."""
-    name = domain.server_id
+    server_id = domain.server_id
     disks = {disk.attachment_id: disk for disk in domain.disks}
     interfaces = {interface.port_id: interface for interface in domain.interfaces}
     gone = set(desired.gone)
     device_steps = [
-        Step(name, DETACH_DISK, name=attachment_id)
+        Step(server_id, DETACH_DISK, name=attachment_id)
         for attachment_id in sorted(gone & set(observed.disks))
     ]
     device_steps += [
-        Step(name, DETACH_INTERFACE, name=port_id)
+        Step(server_id, DETACH_INTERFACE, name=port_id)
         for port_id in sorted(gone & set(observed.interfaces))
     ]
     device_steps += [
-        Step(name, ATTACH_DISK, disk=disk)
+        Step(server_id, ATTACH_DISK, disk=disk)
         for attachment_id, disk in disks.items()
         if attachment_id not in observed.disks
     ]
     device_steps += [
-        Step(name, ATTACH_INTERFACE, interface=interface)
+        Step(server_id, ATTACH_INTERFACE, interface=interface)
         for port_id, interface in interfaces.items()
         if port_id not in observed.interfaces
     ]
@@ -152,39 +152,39 @@ def power_steps(
 
     `commands` holds the pending commands.
     """
-    name, last = desired.server_id, max((command.id for command in commands), default=0)
+    server_id, last_command = desired.server_id, max((command.id for command in commands), default=0)
     kinds = {command.kind for command in commands}
-    start = [Step(name, DEFINE, domain=domain), Step(name, START, command=last)]
+    start = [Step(server_id, DEFINE, domain=domain), Step(server_id, START, command=last_command)]
     if desired.power == STOPPED:
-        return stop_steps(desired, power, last)
+        return stop_steps(desired, power, last_command)
     if power == ABSENT:
-        return [Step(name, START, command=last)]
+        return [Step(server_id, START, command=last_command)]
     if power == CRASHED:
         return start
     if power == STOPPED:
         return start if kinds & {COMMAND_START, COMMAND_REBOOT, COMMAND_RESET} else []
     if COMMAND_RESET in kinds or (COMMAND_REBOOT in kinds and power in IDLE):
-        return [Step(name, STOP), *start]
+        return [Step(server_id, STOP), *start]
     if COMMAND_REBOOT in kinds:  # Once the guest is off, the pending reboot command starts it.
-        return [Step(name, SHUTDOWN, stop_s=desired.stop_s)]
+        return [Step(server_id, SHUTDOWN, stop_s=desired.stop_s)]
     # A resize command is completed by its own step.
-    last = 0 if COMMAND_RESIZE in kinds else last
+    last_command = 0 if COMMAND_RESIZE in kinds else last_command
     if power == RUNNING and desired.power in IDLE:
-        return [Step(name, PAUSE if desired.power == PAUSED else SUSPEND, command=last)]
+        return [Step(server_id, PAUSE if desired.power == PAUSED else SUSPEND, command=last_command)]
     if power in IDLE and desired.power != power:
-        return [Step(name, RESUME, domain=domain, command=last)]
-    settled = [command for command in commands if command.kind != COMMAND_RESIZE]
-    return [Step(name, DONE, command=last)] if settled and COMMAND_RESIZE not in kinds else []
+        return [Step(server_id, RESUME, domain=domain, command=last_command)]
+    power_commands = [command for command in commands if command.kind != COMMAND_RESIZE]
+    return [Step(server_id, DONE, command=last_command)] if power_commands and COMMAND_RESIZE not in kinds else []
 
 
-def stop_steps(desired: DesiredServer, power: str, last: int) -> list[Step]:
+def stop_steps(desired: DesiredServer, power: str, last_command: int) -> list[Step]:
     """Return the steps for a guest that must be off.
 
     Pending start commands are completed without effect.
     """
-    name = desired.server_id
+    server_id = desired.server_id
     if power == RUNNING and desired.stop_s > 0:
-        return [Step(name, SHUTDOWN, stop_s=desired.stop_s)]
+        return [Step(server_id, SHUTDOWN, stop_s=desired.stop_s)]
     if power in {RUNNING, PAUSED, SUSPENDED}:
-        return [Step(name, STOP)]
-    return [Step(name, DONE, command=last)] if last else []
+        return [Step(server_id, STOP)]
+    return [Step(server_id, DONE, command=last_command)] if last_command else []

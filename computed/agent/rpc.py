@@ -44,10 +44,10 @@ class AgentRpc:
     """
 
     def __init__(
-        self, env: Env, holder: Callable[[str], Hypervisor], freezer: Freezer | None = None
+        self, env: Env, hypervisor_of: Callable[[str], Hypervisor], freezer: Freezer | None = None
     ) -> None:
-        self._holder = holder
-        self._freezer = freezer or Freezer(holder)
+        self._holder = hypervisor_of
+        self._freezer = freezer or Freezer(hypervisor_of)
         self._consoles = ConsoleConnections(env)
 
     async def handle(self, request: Request) -> Response:
@@ -80,8 +80,8 @@ class AgentRpc:
             case "POST", ("freeze" | "thaw"):
                 return await self._quiesce(request, kind, server_id)
             case "POST", ("vnc" | "serial"):
-                line = await self._consoles.open(await hypervisor.console(server_id, kind))
-                return _json(200, {"line": line})
+                console_name = await self._consoles.open(await hypervisor.console(server_id, kind))
+                return _json(200, {"line": console_name})
         raise NotFound("NoQuestion", "the agent does not support this request")
 
     async def _quiesce(self, request: Request, verb: str, server_id: str) -> Response:

@@ -46,15 +46,15 @@ class HostCalls:
 
     def routes(self) -> list[Route]:
         """Return the routes, with one metadata route for each supported path depth."""
-        host, guests = "ringstack:compute:host", "ringstack:compute:metadata"
+        host_rule, metadata_rule = "ringstack:compute:host", "ringstack:compute:metadata"
         route_list = [
-            Route("GET", "/host/{host}", host, self.poll_desired_state),
-            Route("POST", "/host/{host}", host, self.receive_report, 204),
-            Route("GET", "/host/{host}/firmware/{server_id}", host, self.firmware),
+            Route("GET", "/host/{host}", host_rule, self.poll_desired_state),
+            Route("POST", "/host/{host}", host_rule, self.receive_report, 204),
+            Route("GET", "/host/{host}/firmware/{server_id}", host_rule, self.firmware),
             Route(
                 "PUT",
                 "/host/{host}/firmware/{server_id}",
-                host,
+                host_rule,
                 self.save_firmware,
                 204,
                 body_bytes_max=FIRMWARE_BYTES_MAX,
@@ -63,11 +63,11 @@ class HostCalls:
         ]
         path = "/metadata/{port_id}"
         for depth in range(METADATA_DEPTH_MAX):
-            route_list.append(Route("GET", path, guests, self.metadata))
+            route_list.append(Route("GET", path, metadata_rule, self.metadata))
             path += f"/{{s{depth}}}"
         credential_route = "/metadata/{port_id}/openstack/{version}/password"
-        route_list.append(Route("GET", credential_route, guests, self.password))
-        route_list.append(Route("POST", credential_route, guests, self.set_password, 200))
+        route_list.append(Route("GET", credential_route, metadata_rule, self.password))
+        route_list.append(Route("POST", credential_route, metadata_rule, self.set_password, 200))
         return route_list
 
     async def poll_desired_state(self, call: ApiRequest) -> ApiResponse:
@@ -77,18 +77,18 @@ class HostCalls:
         """
         host = _host(call)
         known_version = call.query.get("seen") or ""
-        left_s = _seconds(call.query.get("wait_s"))
+        remaining_s = _seconds(call.query.get("wait_s"))
         feed = self._service.desired_state_changed.of(host)
         while True:
             mark = feed.mark
             host_state = await desired_state.prepare_to_send(self._service, host)
-            if host_state.version != known_version or left_s <= 0:
+            if host_state.version != known_version or remaining_s <= 0:
                 return _json(host_state)
             # Poll as well, because a change by another process that shares the database does not
             # wake this one.
-            step_s = left_s if self._database.sqlite else min(POLL_EVERY_S, left_s)
+            step_s = remaining_s if self._database.sqlite else min(POLL_EVERY_S, remaining_s)
             await feed.wait(step_s, mark)
-            left_s -= step_s
+            remaining_s -= step_s
 
     async def receive_report(self, call: ApiRequest) -> None:
         """Record the observed state that a host reports."""
@@ -142,9 +142,9 @@ class HostCalls:
             )
         row["security_groups"] = sorted(set[str]().union(*groups.values()))
         segments = [
-            call.variables[f"s{at}"]
-            for at in range(METADATA_DEPTH_MAX)
-            if f"s{at}" in call.variables
+            call.variables[f"s{depth}"]
+            for depth in range(METADATA_DEPTH_MAX)
+            if f"s{depth}" in call.variables
         ]
         seed = self._service.env.random_bytes(metadata.SEED_BYTES)
         document = metadata.render_path(
@@ -152,8 +152,8 @@ class HostCalls:
         )
         if document is None:
             raise Fault(404, "No metadata exists at this path.")
-        kind = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
-        return ApiResponse(document, headers=(("Content-Type", kind),))
+        content_type = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
+        return ApiResponse(document, headers=(("Content-Type", content_type),))
 
     async def explain_scheduling(self, call: ApiRequest) -> dict[str, Any]:
         """Explain why a server was scheduled to its host, or why no host was found."""
@@ -189,8 +189,8 @@ class HostCalls:
         call.allow()
         async with self._database.read() as db:
             row = await self._get_server_by_port(db, call)
-        kind = ("Content-Type", "text/plain")
-        return ApiResponse((row["password"] or "").encode(), headers=(kind,))
+        content_type = ("Content-Type", "text/plain")
+        return ApiResponse((row["password"] or "").encode(), headers=(content_type,))
 
     async def set_password(self, call: ApiRequest) -> ApiResponse:
         """Store the encrypted password that a guest generated.

@@ -49,7 +49,7 @@ class Aggregates:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single, rule = "/os-aggregates", "/os-aggregates/{aggregate_id}", f"{API}os-aggregates"
+        base_path, item_path, rule = "/os-aggregates", "/os-aggregates/{aggregate_id}", f"{API}os-aggregates"
         actions = [
             Action("add_host", f"{rule}:add_host", self.add_host, 200, HOST),
             Action("remove_host", f"{rule}:remove_host", self.remove_host, 200, HOST),
@@ -57,15 +57,15 @@ class Aggregates:
         ]
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:index", self.list),
-                Route("POST", top, f"{rule}:create", self.create, 200, CREATE),
-                Route("GET", single, f"{rule}:show", self.show),
-                Route("PUT", single, f"{rule}:update", self.update, 200, UPDATE),
-                Route("DELETE", single, f"{rule}:delete", self.delete),
-                Actions("POST", f"{single}/action", actions).route,
+                Route("GET", base_path, f"{rule}:index", self.list),
+                Route("POST", base_path, f"{rule}:create", self.create, 200, CREATE),
+                Route("GET", item_path, f"{rule}:show", self.show),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, UPDATE),
+                Route("DELETE", item_path, f"{rule}:delete", self.delete),
+                Actions("POST", f"{item_path}/action", actions).route,
                 Route(
                     "POST",
-                    f"{single}/images",
+                    f"{item_path}/images",
                     f"{API}compute:aggregates:images",
                     self.images,
                     202,
@@ -147,8 +147,8 @@ class Aggregates:
             columns: Row = {}
             if "name" in fields:
                 columns["name"] = fields["name"]
-                same = (AGGREGATES.c.name == fields["name"], AGGREGATES.c.id != row["id"])
-                if await rows.count(db, AGGREGATES, *same):
+                conditions = (AGGREGATES.c.name == fields["name"], AGGREGATES.c.id != row["id"])
+                if await rows.count(db, AGGREGATES, *conditions):
                     raise conflict(f"Aggregate {fields['name']} already exists.")
             if fields.get("availability_zone"):
                 zone = {hosts.ZONE_KEY: fields["availability_zone"]}
@@ -175,11 +175,11 @@ class Aggregates:
                 raise conflict(f"Aggregate {row['number']} already has host {name}.")
             zone = row["metadata"].get(hosts.ZONE_KEY)
             for other in await hosts.aggregates(db):
-                its = other["metadata"].get(hosts.ZONE_KEY)
-                if name in other["hosts"] and zone and its and its != zone:
+                other_zone = other["metadata"].get(hosts.ZONE_KEY)
+                if name in other["hosts"] and zone and other_zone and other_zone != zone:
                     raise conflict(
                         f"Cannot add host to aggregate {row['number']}. Reason: One or more "
-                        f"hosts already in availability zone(s) ['{its}']."
+                        f"hosts already in availability zone(s) ['{other_zone}']."
                     )
             return await self._write(db, call, row, {"hosts": [*row["hosts"], name]})
 
@@ -192,8 +192,8 @@ class Aggregates:
                 raise Fault(
                     404, f"Cannot remove host {name[:80]} in aggregate {row['number']}: not found"
                 )
-            left = [host for host in row["hosts"] if host != name]
-            return await self._write(db, call, row, {"hosts": left})
+            remaining = [host for host in row["hosts"] if host != name]
+            return await self._write(db, call, row, {"hosts": remaining})
 
     async def set_metadata(self, call: ApiRequest) -> dict[str, Any]:
         """Merge keys into an aggregate's metadata; a null value removes the key."""
@@ -238,30 +238,30 @@ class ServerGroups:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single, rule = (
+        base_path, item_path, rule = (
             "/os-server-groups",
             "/os-server-groups/{group_id}",
             f"{API}os-server-groups",
         )
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:index", self.list),
-                Route("POST", top, f"{rule}:create", self.create, 200, GROUP),
-                Route("GET", single, f"{rule}:show", self.show),
-                Route("DELETE", single, f"{rule}:delete", self.delete, 204),
+                Route("GET", base_path, f"{rule}:index", self.list),
+                Route("POST", base_path, f"{rule}:create", self.create, 200, GROUP),
+                Route("GET", item_path, f"{rule}:show", self.show),
+                Route("DELETE", item_path, f"{rule}:delete", self.delete, 204),
             ]
         )
 
     async def _render(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         version, table = call.microversion, servers.TABLE
-        same = (table.c.group_id == row["id"], table.c.deleted_us == 0)
+        conditions = (table.c.group_id == row["id"], table.c.deleted_us == 0)
         member_rows = await rows.fetch_all(
-            db, sa.select(table.c.id).where(*same).order_by(table.c.number)
+            db, sa.select(table.c.id).where(*conditions).order_by(table.c.number)
         )
         body: dict[str, Any] = {
             "id": row["id"],
             "name": row["name"],
-            "members": [one_of["id"] for one_of in member_rows],
+            "members": [member["id"] for member in member_rows],
         }
         if version >= (2, 64):
             body |= {"policy": row["policy"], "rules": row["rules"]}

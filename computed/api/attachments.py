@@ -103,15 +103,15 @@ class VolumeAttachments:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/servers/{server_id}/os-volume_attachments"
-        single, rule = f"{top}/{{volume_id}}", f"{API}os-volumes-attachments"
+        base_path = "/servers/{server_id}/os-volume_attachments"
+        item_path, rule = f"{base_path}/{{volume_id}}", f"{API}os-volumes-attachments"
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:index", self.list),
-                Route("POST", top, f"{rule}:create", self.attach, 200, ATTACH),
-                Route("GET", single, f"{rule}:show", self.show),
-                Route("PUT", single, f"{rule}:update", self.update, 202, UPDATE),
-                Route("DELETE", single, f"{rule}:delete", self.detach, 202),
+                Route("GET", base_path, f"{rule}:index", self.list),
+                Route("POST", base_path, f"{rule}:create", self.attach, 200, ATTACH),
+                Route("GET", item_path, f"{rule}:show", self.show),
+                Route("PUT", item_path, f"{rule}:update", self.update, 202, UPDATE),
+                Route("DELETE", item_path, f"{rule}:delete", self.detach, 202),
             ]
         )
 
@@ -178,8 +178,8 @@ class VolumeAttachments:
             disk = await devices.claim_disk(db, self._service, row, disk)
         except Refused as error:
             raise bad_request(error.message) from None
-        doing = ActionStart("attach_volume", "disk.attach", row["task_state"])
-        await servers.begin(db, self._service, call, row, doing, part_id=disk["id"])
+        action = ActionStart("attach_volume", "disk.attach", row["task_state"])
+        await servers.begin(db, self._service, call, row, action, part_id=disk["id"])
         return disk
 
     async def _new_disk(
@@ -229,8 +229,8 @@ class VolumeAttachments:
                 raise Fault(501, "Swapping a volume is not supported.")
             if call.microversion < (2, 85):
                 raise bad_request("The old and new volume must be different.")
-            goes = as_bool(fields.get("delete_on_termination", False))
-            await rows.update(db, servers.DISKS, disk["id"], {"delete_with_server": goes})
+            delete_with_server = as_bool(fields.get("delete_on_termination", False))
+            await rows.update(db, servers.DISKS, disk["id"], {"delete_with_server": delete_with_server})
 
     async def detach(self, call: ApiRequest) -> None:
         async with self._database.write() as db:
@@ -241,8 +241,8 @@ class VolumeAttachments:
             if disk["boot_index"] == 0:
                 raise Fault(403, f"Can't detach root device volume {disk['volume_id']}")
             await hotplug.cancel_pending_attach(db, self._service, row["id"], disk["id"])
-            doing = ActionStart("detach_volume", "disk.detach", row["task_state"])
-            await servers.begin(db, self._service, call, row, doing, part_id=disk["id"])
+            action = ActionStart("detach_volume", "disk.detach", row["task_state"])
+            await servers.begin(db, self._service, call, row, action, part_id=disk["id"])
         self._service.wake()
 
 
@@ -269,14 +269,14 @@ class Interfaces:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/servers/{server_id}/os-interface"
-        single, rule = f"{top}/{{port_id}}", f"{API}os-attach-interfaces"
+        base_path = "/servers/{server_id}/os-interface"
+        item_path, rule = f"{base_path}/{{port_id}}", f"{API}os-attach-interfaces"
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:list", self.list),
-                Route("POST", top, f"{rule}:create", self.attach, 200, PLUG),
-                Route("GET", single, f"{rule}:show", self.show),
-                Route("DELETE", single, f"{rule}:delete", self.detach, 202),
+                Route("GET", base_path, f"{rule}:list", self.list),
+                Route("POST", base_path, f"{rule}:create", self.attach, 200, PLUG),
+                Route("GET", item_path, f"{rule}:show", self.show),
+                Route("DELETE", item_path, f"{rule}:delete", self.detach, 202),
             ]
         )
 
@@ -332,8 +332,8 @@ class Interfaces:
             except Refused as error:
                 raise bad_request(error.message) from None
             nic |= {"port_id": port.id, "mac": port.mac, "network_id": port.network_id}
-            doing = ActionStart("attach_interface", "nic.attach", row["task_state"], 120)
-            await servers.begin(db, self._service, call, row, doing, part_id=nic["id"])
+            action = ActionStart("attach_interface", "nic.attach", row["task_state"], 120)
+            await servers.begin(db, self._service, call, row, action, part_id=nic["id"])
         self._service.wake()
         return {"interfaceAttachment": render_interface(call, nic, port)}
 
@@ -369,6 +369,6 @@ class Interfaces:
             servers.check(row, "detach_interface")
             nic = await self._nic(db, call, row)
             await hotplug.cancel_pending_attach(db, self._service, row["id"], nic["id"])
-            doing = ActionStart("detach_interface", "nic.detach", row["task_state"], 120)
-            await servers.begin(db, self._service, call, row, doing, part_id=nic["id"])
+            action = ActionStart("detach_interface", "nic.detach", row["task_state"], 120)
+            await servers.begin(db, self._service, call, row, action, part_id=nic["id"])
         self._service.wake()

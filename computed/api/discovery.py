@@ -46,9 +46,9 @@ class Discovery:
             Route("GET", "/", PUBLIC, self.all_versions),
             Route("GET", "/v2.1", PUBLIC, self.show_version),
         ]
-        for top in ("/v2.1", "/v2.1/{url_project}"):
-            route_list.append(Route("GET", f"{top}/extensions", OWN, self.extensions))
-            route_list.append(Route("GET", f"{top}/extensions/{{alias}}", OWN, self.extension))
+        for base_path in ("/v2.1", "/v2.1/{url_project}"):
+            route_list.append(Route("GET", f"{base_path}/extensions", OWN, self.extensions))
+            route_list.append(Route("GET", f"{base_path}/extensions/{{alias}}", OWN, self.extension))
         return route_list
 
     async def all_versions(self, call: ApiRequest) -> dict[str, Any]:

@@ -142,9 +142,9 @@ class Flavors:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/flavors", "/flavors/{flavor_id}"
+        base_path, item_path = "/flavors", "/flavors/{flavor_id}"
         manage, extra = f"{API}os-flavor-manage", f"{API}os-flavor-extra-specs"
-        many, key = f"{single}/os-extra_specs", f"{single}/os-extra_specs/{{key}}"
+        specs_path, spec_path = f"{item_path}/os-extra_specs", f"{item_path}/os-extra_specs/{{key}}"
         access = f"{API}os-flavor-access"
         actions = [
             Action("addTenantAccess", f"{access}:add_tenant_access", self.add_access, 200, PROJECT),
@@ -158,19 +158,19 @@ class Flavors:
         ]
         return with_project_variants(
             [
-                Route("GET", top, f"{API}flavors", self.list),
-                Route("GET", f"{top}/detail", f"{API}flavors", self.detail),
-                Route("POST", top, f"{manage}:create", self.create, 200, CREATE),
-                Route("GET", single, f"{API}flavors", self.show),
-                Route("PUT", single, f"{manage}:update", self.update, 200, UPDATE, since=(2, 55)),
-                Route("DELETE", single, f"{manage}:delete", self.delete, 202),
-                Route("GET", many, f"{extra}:index", self.specs),
-                Route("POST", many, f"{extra}:create", self.add_specs, 200, SPECS),
-                Route("GET", key, f"{extra}:show", self.spec),
-                Route("PUT", key, f"{extra}:update", self.set_spec, 200, any_object),
-                Route("DELETE", key, f"{extra}:delete", self.remove_spec),
-                Route("GET", f"{single}/os-flavor-access", access, self.access),
-                Actions("POST", f"{single}/action", actions).route,
+                Route("GET", base_path, f"{API}flavors", self.list),
+                Route("GET", f"{base_path}/detail", f"{API}flavors", self.detail),
+                Route("POST", base_path, f"{manage}:create", self.create, 200, CREATE),
+                Route("GET", item_path, f"{API}flavors", self.show),
+                Route("PUT", item_path, f"{manage}:update", self.update, 200, UPDATE, since=(2, 55)),
+                Route("DELETE", item_path, f"{manage}:delete", self.delete, 202),
+                Route("GET", specs_path, f"{extra}:index", self.specs),
+                Route("POST", specs_path, f"{extra}:create", self.add_specs, 200, SPECS),
+                Route("GET", spec_path, f"{extra}:show", self.spec),
+                Route("PUT", spec_path, f"{extra}:update", self.set_spec, 200, any_object),
+                Route("DELETE", spec_path, f"{extra}:delete", self.remove_spec),
+                Route("GET", f"{item_path}/os-flavor-access", access, self.access),
+                Actions("POST", f"{item_path}/action", actions).route,
             ]
         )
 
@@ -212,7 +212,7 @@ class Flavors:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List flavors with their names and links."""
         page = await self._page(call)
-        brief = []
+        summaries = []
         for row in page.rows:
             item = {
                 "id": row["id"],
@@ -221,8 +221,8 @@ class Flavors:
             }
             if call.microversion >= (2, 55):
                 item["description"] = row["description"]
-            brief.append(item)
-        return {"flavors": brief} | listing.next_link(call, "flavors_links", page)
+            summaries.append(item)
+        return {"flavors": summaries} | listing.next_link(call, "flavors_links", page)
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List flavors with all fields."""
@@ -237,10 +237,10 @@ class Flavors:
             raise bad_request(
                 "Additional properties are not allowed ('description' was unexpected)"
             )
-        name = fields.get("id")
+        requested_id = fields.get("id")
         row = flavors.new_row(
             self._service,
-            self._service.new_id() if name in {None, "auto"} else str(name),
+            self._service.new_id() if requested_id in {None, "auto"} else str(requested_id),
             fields["name"],
             ram_mb=int(fields["ram"]),
             vcpus=int(fields["vcpus"]),
@@ -331,8 +331,8 @@ class Flavors:
             row = await flavors.get(db, call.variables["flavor_id"])
             if key not in row["extra_specs"]:
                 raise Fault(404, f"Flavor {row['id']} has no extra specs with key {key[:80]}.")
-            left = {name: value for name, value in row["extra_specs"].items() if name != key}
-            await rows.update(db, TABLE, row["id"], {"extra_specs": left})
+            remaining = {name: value for name, value in row["extra_specs"].items() if name != key}
+            await rows.update(db, TABLE, row["id"], {"extra_specs": remaining})
 
     async def _render_access_list(self, db: Connection, row: Row) -> dict[str, Any]:
         access_rows = await rows.fetch_all(
@@ -341,8 +341,8 @@ class Flavors:
         )
         return {
             "flavor_access": [
-                {"flavor_id": row["id"], "tenant_id": one_of["project_id"]}
-                for one_of in access_rows
+                {"flavor_id": row["id"], "tenant_id": access_row["project_id"]}
+                for access_row in access_rows
             ]
         }
 
@@ -363,8 +363,8 @@ class Flavors:
             row = await flavors.get(db, call.variables["flavor_id"])
             if row["public"] and call.microversion >= (2, 7):
                 raise conflict("Can not add access to a public flavor.")
-            same = (ACCESS.c.flavor_id == row["id"], ACCESS.c.project_id == project_id)
-            if await rows.count(db, ACCESS, *same):
+            conditions = (ACCESS.c.flavor_id == row["id"], ACCESS.c.project_id == project_id)
+            if await rows.count(db, ACCESS, *conditions):
                 raise conflict(
                     f"Flavor access already exists for flavor {row['id']} and project "
                     f"{project_id[:80]} combination."
@@ -378,8 +378,8 @@ class Flavors:
         project_id = call.body["removeTenantAccess"]["tenant"]
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
-            same = (ACCESS.c.flavor_id == row["id"], ACCESS.c.project_id == project_id)
-            if not await rows.delete(db, ACCESS, *same):
+            conditions = (ACCESS.c.flavor_id == row["id"], ACCESS.c.project_id == project_id)
+            if not await rows.delete(db, ACCESS, *conditions):
                 raise Fault(
                     404, f"Flavor access not found for {row['id']} / {project_id[:80]} combination."
                 )

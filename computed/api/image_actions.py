@@ -61,10 +61,10 @@ class ImageActions:
             metadata_shape(metadata, "metadata")
             servers.check(row, "createImage")
             quiesce.check_possible(row)
-            work, job_params = "server.image", Row(quiesce=quiesce.applies_to(row))
+            job_kind, job_params = "server.image", Row(quiesce=quiesce.applies_to(row))
             if not row["image_id"]:
                 call.allow(f"{API}servers:create_image:allow_volume_backed", of=policy_target(row))
-                work = "server.volumes_image"
+                job_kind = "server.volumes_image"
                 image_metadata, job_params["snapshot_ids"] = await self._snapshot_volumes(
                     db, call, row, fields["name"]
                 )
@@ -72,18 +72,18 @@ class ImageActions:
             image_id = await create_request.create_queued_image(
                 db, self._service, call, row, fields["name"], metadata
             )
-            doing = ActionStart("createImage", work, "image_snapshot", IMAGE_S)
+            action = ActionStart("createImage", job_kind, "image_snapshot", IMAGE_S)
             await servers.begin(
-                db, self._service, call, row, doing, image_id=image_id, **job_params
+                db, self._service, call, row, action, image_id=image_id, **job_params
             )
         self._service.wake()
-        where = ("Location", call.url("images", image_id))
+        location_header = ("Location", call.url("images", image_id))
         if call.microversion >= (2, 45):
             return ApiResponse({"image_id": image_id}, 202)
-        return ApiResponse(None, 202, (where,))
+        return ApiResponse(None, 202, (location_header,))
 
     async def _snapshot_volumes(
-        self, db: Connection, call: ApiRequest, row: Row, name_: str
+        self, db: Connection, call: ApiRequest, row: Row, image_name: str
     ) -> tuple[dict[str, str], list[str]]:
         """Snapshot a server's volumes; return the image metadata and the snapshot IDs.
 
@@ -91,27 +91,27 @@ class ImageActions:
             Fault: 403 if the snapshot quota is exceeded.
         """
         try:
-            return await images.start_volume_snapshots(db, self._service, call, row, name_)
+            return await images.start_volume_snapshots(db, self._service, call, row, image_name)
         except Refused as error:
             raise Fault(403, error.message) from None
 
     async def backup(self, call: ApiRequest) -> ApiResponse:
         """Create a backup image, keeping only the newest `rotation` backups of its type."""
         fields = call.body["createBackup"]
-        notes = {**(fields.get("metadata") or {}), "backup_type": fields["backup_type"]}
+        properties = {**(fields.get("metadata") or {}), "backup_type": fields["backup_type"]}
         metadata_shape(fields.get("metadata") or {}, "metadata")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            await quotas.check_items(db, row["project_id"], "metadata_items", len(notes))
+            await quotas.check_items(db, row["project_id"], "metadata_items", len(properties))
             servers.check(row, "createImage")
             if not row["image_id"]:
                 raise bad_request("Backup is not supported for volume-backed instances.")
             quiesce.check_possible(row)
             image_id = await create_request.create_queued_image(
-                db, self._service, call, row, fields["name"], notes, kind="backup"
+                db, self._service, call, row, fields["name"], properties, kind="backup"
             )
-            doing = ActionStart("createBackup", "server.image", "image_backup", IMAGE_S)
+            action = ActionStart("createBackup", "server.image", "image_backup", IMAGE_S)
             retention = {"backup_type": fields["backup_type"], "rotation": int(fields["rotation"])}
             backup_row = {
                 "id": image_id,
@@ -122,7 +122,7 @@ class ImageActions:
             }
             await rows.insert(db, servers.BACKUPS, backup_row)
             parameters = Row(image_id=image_id, backup=retention, quiesce=quiesce.applies_to(row))
-            await servers.begin(db, self._service, call, row, doing, **parameters)
+            await servers.begin(db, self._service, call, row, action, **parameters)
         self._service.wake()
         if call.microversion >= (2, 45):
             return ApiResponse({"image_id": image_id}, 202)

@@ -37,28 +37,28 @@ class ImageProxy:
 
     def routes(self) -> list[Route]:
         """Return the routes; the metadata routes are available up to microversion 2.38."""
-        top, single, rule = "/images", "/images/{image_id}", f"{API}images"
-        many, key, notes = (
-            f"{single}/metadata",
-            f"{single}/metadata/{{key}}",
+        base_path, item_path, rule = "/images", "/images/{image_id}", f"{API}images"
+        metadata_path, key_path, metadata_rule = (
+            f"{item_path}/metadata",
+            f"{item_path}/metadata/{{key}}",
             f"{API}image-metadata",
         )
         return with_project_variants(
             [
-                Route("GET", top, rule, self.list),
-                Route("GET", f"{top}/detail", rule, self.detail),
-                Route("GET", single, rule, self.show),
-                Route("DELETE", single, rule, self.delete, 204),
+                Route("GET", base_path, rule, self.list),
+                Route("GET", f"{base_path}/detail", rule, self.detail),
+                Route("GET", item_path, rule, self.show),
+                Route("DELETE", item_path, rule, self.delete, 204),
             ],
             until=UNTIL,
         ) + with_project_variants(
             [
-                Route("GET", many, rule, self.metadata),
-                Route("POST", many, notes, self.add, 200, single_key_body("metadata", metadata)),
-                Route("PUT", many, notes, self.replace, 200, single_key_body("metadata", metadata)),
-                Route("GET", key, rule, self.item),
-                Route("PUT", key, notes, self.set_item, 200, single_key_body("meta", metadata)),
-                Route("DELETE", key, notes, self.remove_item, 204),
+                Route("GET", metadata_path, rule, self.metadata),
+                Route("POST", metadata_path, metadata_rule, self.add, 200, single_key_body("metadata", metadata)),
+                Route("PUT", metadata_path, metadata_rule, self.replace, 200, single_key_body("metadata", metadata)),
+                Route("GET", key_path, rule, self.item),
+                Route("PUT", key_path, metadata_rule, self.set_item, 200, single_key_body("meta", metadata)),
+                Route("DELETE", key_path, metadata_rule, self.remove_item, 204),
             ],
             until=(2, 38),
         )
@@ -161,13 +161,13 @@ class ImageProxy:
     async def _patch(self, call: ApiRequest, before: dict[str, str], after: dict[str, str]) -> None:
         changes: list[Row] = []
         for name in sorted(before.keys() | after.keys()):
-            where = "/" + name.replace("~", "~0").replace("/", "~1")
+            pointer = "/" + name.replace("~", "~0").replace("/", "~1")
             if name not in after:
-                changes.append({"op": "remove", "path": where})
+                changes.append({"op": "remove", "path": pointer})
             elif name not in before:
-                changes.append({"op": "add", "path": where, "value": after[name]})
+                changes.append({"op": "add", "path": pointer, "value": after[name]})
             elif before[name] != after[name]:
-                changes.append({"op": "replace", "path": where, "value": after[name]})
+                changes.append({"op": "replace", "path": pointer, "value": after[name]})
         if changes:
             path = f"/image/v2/images/{quote(call.variables['image_id'], safe='')}"
             status, response_body = await self._service.apps.ask(

@@ -51,11 +51,11 @@ class InstanceActions:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, rule = "/servers/{server_id}/os-instance-actions", f"{API}os-instance-actions"
+        base_path, rule = "/servers/{server_id}/os-instance-actions", f"{API}os-instance-actions"
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:list", self.list),
-                Route("GET", f"{top}/{{request_id}}", f"{rule}:show", self.show),
+                Route("GET", base_path, f"{rule}:list", self.list),
+                Route("GET", f"{base_path}/{{request_id}}", f"{rule}:show", self.show),
             ]
         )
 
@@ -112,11 +112,11 @@ class InstanceActions:
         """Show one action with its events."""
         async with self._database.read() as db:
             row = await self._server(db, call)
-            same = (
+            conditions = (
                 ACTIONS.c.server_id == row["id"],
                 ACTIONS.c.request_id == call.variables["request_id"],
             )
-            action = await rows.fetch_one(db, sa.select(ACTIONS).where(*same))
+            action = await rows.fetch_one(db, sa.select(ACTIONS).where(*conditions))
         if action is None:
             raise Fault(
                 404,
@@ -158,17 +158,17 @@ class Migrations:
 
     def routes(self) -> list[Route]:
         rule = f"{API}servers:migrations"
-        top = "/servers/{server_id}/migrations"
-        single = f"{top}/{{migration_id}}"
+        base_path = "/servers/{server_id}/migrations"
+        item_path = f"{base_path}/{{migration_id}}"
         return with_project_variants(
             [
                 Route("GET", "/os-migrations", f"{API}os-migrations:index", self.list),
-                Route("GET", top, f"{rule}:index", self.list_for_server, since=(2, 23)),
-                Route("GET", single, f"{rule}:show", self.show, since=(2, 23)),
-                Route("DELETE", single, f"{rule}:delete", self.not_found, since=(2, 24)),
+                Route("GET", base_path, f"{rule}:index", self.list_for_server, since=(2, 23)),
+                Route("GET", item_path, f"{rule}:show", self.show, since=(2, 23)),
+                Route("DELETE", item_path, f"{rule}:delete", self.not_found, since=(2, 24)),
                 Route(
                     "POST",
-                    f"{single}/action",
+                    f"{item_path}/action",
                     f"{rule}:force_complete",
                     self.not_found,
                     202,
@@ -276,11 +276,11 @@ class Consoles:
 
     def routes(self) -> list[Route]:
         rule = f"{API}os-remote-consoles"
-        top, single = "/servers/{server_id}/remote-consoles", "/os-console-auth-tokens/{token}"
+        base_path, item_path = "/servers/{server_id}/remote-consoles", "/os-console-auth-tokens/{token}"
         return with_project_variants(
             [
-                Route("POST", top, rule, self.open, 200, CONSOLE, since=(2, 6)),
-                Route("GET", single, f"{API}os-console-auth-tokens", self.token),
+                Route("POST", base_path, rule, self.open, 200, CONSOLE, since=(2, 6)),
+                Route("GET", item_path, f"{API}os-console-auth-tokens", self.token),
             ]
         )
 
@@ -321,7 +321,7 @@ def fill_diagnostics(reported: dict[str, Any]) -> dict[str, Any]:
     """
 
     def filled(name: str, keys: tuple[str, ...]) -> list[dict[str, Any]]:
-        return [{**dict.fromkeys(keys), **dict(one_of)} for one_of in reported.get(name) or ()]
+        return [{**dict.fromkeys(keys), **dict(entry)} for entry in reported.get(name) or ()]
 
     return {
         **reported,
@@ -339,13 +339,13 @@ class Diagnostics:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/servers/{server_id}"
+        base_path = "/servers/{server_id}"
         return with_project_variants(
             [
-                Route("GET", f"{top}/diagnostics", f"{API}os-server-diagnostics", self.diagnostics),
+                Route("GET", f"{base_path}/diagnostics", f"{API}os-server-diagnostics", self.diagnostics),
                 Route(
                     "GET",
-                    f"{top}/topology",
+                    f"{base_path}/topology",
                     f"{API}server:topology:index",
                     self.topology,
                     since=(2, 78),
@@ -367,8 +367,8 @@ class Diagnostics:
             return fill_diagnostics(reported)
         details = reported.get("memory_details") or {}
         flat: dict[str, Any] = {"memory": int(details.get("maximum") or 0) * 1024}
-        for at, one_of in enumerate(reported.get("cpu_details") or ()):
-            flat[f"cpu{at}_time"] = one_of.get("time")
+        for index, entry in enumerate(reported.get("cpu_details") or ()):
+            flat[f"cpu{index}_time"] = entry.get("time")
         return flat
 
     async def topology(self, call: ApiRequest) -> dict[str, Any]:

@@ -68,13 +68,13 @@ class Keypairs:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/os-keypairs", "/os-keypairs/{keypair_name}"
+        base_path, item_path = "/os-keypairs", "/os-keypairs/{keypair_name}"
         return with_project_variants(
             [
-                Route("GET", top, f"{RULE}:index", self.list),
-                Route("POST", top, f"{RULE}:create", self.create, 200, CREATE),
-                Route("GET", single, f"{RULE}:show", self.show),
-                Route("DELETE", single, f"{RULE}:delete", self.delete, 202),
+                Route("GET", base_path, f"{RULE}:index", self.list),
+                Route("POST", base_path, f"{RULE}:create", self.create, 200, CREATE),
+                Route("GET", item_path, f"{RULE}:show", self.show),
+                Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202),
             ]
         )
 
@@ -91,8 +91,8 @@ class Keypairs:
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
         user_id = self._user(call, call.query.get("user_id"))
         keypair_name = call.variables["keypair_name"]
-        same = (TABLE.c.user_id == user_id, TABLE.c.name == keypair_name)
-        row = await rows.fetch_one(db, sa.select(TABLE).where(*same))
+        conditions = (TABLE.c.user_id == user_id, TABLE.c.name == keypair_name)
+        row = await rows.fetch_one(db, sa.select(TABLE).where(*conditions))
         if row is None:
             raise Fault(404, f"Keypair {keypair_name[:80]} not found for user {user_id}")
         return row
@@ -122,14 +122,14 @@ class Keypairs:
         if public is None:
             pair = await self._service.env.offload(self._key_generator(kind, user_id))
             public, private = pair.public, pair.private
-        read = keypairs.fingerprint_of if kind == SSH else keypairs.fingerprint_of_certificate
-        fingerprint = read(public)
+        get_fingerprint = keypairs.fingerprint_of if kind == SSH else keypairs.fingerprint_of_certificate
+        fingerprint = get_fingerprint(public)
         async with self._database.write() as db:
             limits = await quotas.get_limits(db, call.identity.project_id)
             if 0 <= limits["key_pairs"] <= await quotas.count_keypairs(db, user_id):
                 raise Fault(403, "Quota exceeded, too many key pairs.")
-            same = (TABLE.c.user_id == user_id, TABLE.c.name == fields["name"])
-            if await rows.count(db, TABLE, *same):
+            conditions = (TABLE.c.user_id == user_id, TABLE.c.name == fields["name"])
+            if await rows.count(db, TABLE, *conditions):
                 raise conflict(f"Key pair '{fields['name']}' already exists.")
             row = {
                 "id": self._service.new_id(),

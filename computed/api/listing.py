@@ -139,8 +139,8 @@ def paginate(call: ApiRequest, all_rows: Sequence[Row], key: str = "id") -> Page
             raise bad_request(f"marker [{marker[:80]}] not found")
         start = names.index(marker) + 1
     limit = limit_of(call)
-    chosen = list(all_rows[start : start + limit])
-    return Page(chosen, len(chosen) == limit and limit > 0)
+    selected = list(all_rows[start : start + limit])
+    return Page(selected, len(selected) == limit and limit > 0)
 
 
 def next_link(call: ApiRequest, name: str, page: Page, key: str = "id") -> dict[str, Any]:
@@ -171,22 +171,22 @@ def allowed_filters(call: ApiRequest) -> dict[str, list[str]]:
 
     Administrators may use every filter.
     """
-    allowed_ones = NON_ADMIN_FILTERS | {"all_tenants", "deleted"}
+    allowed = NON_ADMIN_FILTERS | {"all_tenants", "deleted"}
     version = call.microversion
     if version >= (2, 5):
-        allowed_ones |= {"ip6"}
+        allowed |= {"ip6"}
     if version >= (2, 26):
-        allowed_ones |= {"tags", "tags-any", "not-tags", "not-tags-any"}
+        allowed |= {"tags", "tags-any", "not-tags", "not-tags-any"}
     if version >= (2, 66):
-        allowed_ones |= {"changes-before"}
+        allowed |= {"changes-before"}
     if version >= (2, 73):
-        allowed_ones |= {"locked"}
+        allowed |= {"locked"}
     if version >= (2, 83):
-        allowed_ones |= SINCE_83
-    everything = call.is_allowed("os_compute_api:servers:allow_all_filters")
+        allowed |= SINCE_83
+    allow_all = call.is_allowed("os_compute_api:servers:allow_all_filters")
     filters: dict[str, list[str]] = {}
     for name, value in call.query.fields:
-        if name in allowed_ones or everything:
+        if name in allowed or allow_all:
             filters.setdefault(name, []).append(value)
     return filters
 
@@ -211,7 +211,7 @@ def conditions(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.Column
         clauses.append(TABLE.c.config_drive == (fields["config_drive"][-1] in TRUE))
     if "power_state" in fields:
         power_states = [
-            word for word, no in states.POWER_NUMBERS.items() if str(no) in fields["power_state"]
+            power for power, code in states.POWER_NUMBERS.items() if str(code) in fields["power_state"]
         ]
         clauses.append(TABLE.c.observed_power.in_(power_states))
     return clauses + status_condition(call, fields) + time_conditions(fields)
@@ -229,16 +229,16 @@ def status_condition(
         return []
     choices: list[sa.ColumnElement[bool]] = []
     for status in fields["status"]:
-        fitting = states.states_of(status)
-        if not fitting and call.microversion >= (2, 38):
+        vm_states = states.states_of(status)
+        if not vm_states and call.microversion >= (2, 38):
             raise bad_request(f"Invalid status: {status[:80]}")
-        for state in fitting:
-            words = states.STATUSES[state]
-            tasks = [task for task, word in words.items() if word == status.upper() and task]
-            others = [task for task, word in words.items() if word != status.upper() and task]
-            if words[""] == status.upper():
-                free = TABLE.c.task_state.is_(None) | TABLE.c.task_state.not_in(others)
-                choices.append((TABLE.c.vm_state == state) & free)
+        for state in vm_states:
+            statuses = states.STATUSES[state]
+            tasks = [task for task, task_status in statuses.items() if task_status == status.upper() and task]
+            others = [task for task, task_status in statuses.items() if task_status != status.upper() and task]
+            if statuses[""] == status.upper():
+                no_other_task = TABLE.c.task_state.is_(None) | TABLE.c.task_state.not_in(others)
+                choices.append((TABLE.c.vm_state == state) & no_other_task)
             else:
                 choices.append((TABLE.c.vm_state == state) & TABLE.c.task_state.in_(tasks))
     return [sa.or_(*choices)] if choices else [sa.false()]
@@ -309,19 +309,19 @@ def filter_predicates(
     fields: dict[str, list[str]],
 ) -> tuple[list[str], list[Callable[[Row], bool]]]:
     """Return the required columns and predicates for filters that SQL cannot apply."""
-    tests: list[Callable[[Row], bool]] = []
+    predicates: list[Callable[[Row], bool]] = []
     columns: list[str] = []
     for name, column in PATTERNS.items():
         if name in fields:
             columns.append(column)
             pattern = Pattern(fields[name][-1])
-            tests.append(lambda row, p=pattern, c=column: p.search(row[c] or ""))  # type: ignore[misc]
+            predicates.append(lambda row, p=pattern, c=column: p.search(row[c] or ""))  # type: ignore[misc]
     tagged = {name: set(fields[name][-1].split(",")) for name in TAGS if name in fields}
     if tagged:
         columns.append("tags")
         for name, requested_tags in tagged.items():
-            tests.append(lambda row, t=TAGS[name], w=requested_tags: t(set(row["tags"]), w))  # type: ignore[misc]
-    return columns, tests
+            predicates.append(lambda row, t=TAGS[name], w=requested_tags: t(set(row["tags"]), w))  # type: ignore[misc]
+    return columns, predicates
 
 
 TAGS: dict[str, Callable[[set[str], set[str]], bool]] = {
@@ -341,14 +341,14 @@ def order_of(call: ApiRequest) -> list[sa.ColumnElement[Any]]:
     keys = [value for name, value in call.query.fields if name == "sort_key"]
     directions = [value for name, value in call.query.fields if name == "sort_dir"] or ["desc"]
     order: list[sa.ColumnElement[Any]] = []
-    for at, key in enumerate(keys or ["created_at"]):
-        if key in keys[:at]:
+    for index, key in enumerate(keys or ["created_at"]):
+        if key in keys[:index]:
             continue  # A repeated sort key has no effect.
         if key not in SORTS:
             raise bad_request(f"Invalid input for query parameters sort_key. Value: {key[:80]}.")
         if key in ADMIN_SORTS and not is_admin(call):
             raise Fault(403, f"Only administrators may use sort key {key}.")
-        direction = directions[min(at, len(directions) - 1)]
+        direction = directions[min(index, len(directions) - 1)]
         if direction not in {"asc", "desc"}:
             raise bad_request(
                 f"Invalid input for query parameters sort_dir. Value: {direction[:80]}."
@@ -356,8 +356,8 @@ def order_of(call: ApiRequest) -> list[sa.ColumnElement[Any]]:
         column = TABLE.c[SORTS[key]]
         order.append(column.asc() if direction == "asc" else column.desc())
     ascending = directions[-1] == "asc"
-    newest = (TABLE.c.number, TABLE.c.id)
-    order += [column.asc() if ascending else column.desc() for column in newest]
+    tie_breakers = (TABLE.c.number, TABLE.c.id)
+    order += [column.asc() if ascending else column.desc() for column in tie_breakers]
     return order
 
 
@@ -367,9 +367,9 @@ async def find_servers_by_address(nics: Sequence[Row], fields: dict[str, list[st
     server_ids: set[str] = set()
     async for row in in_turns(nics, FILTER_BATCH_SIZE):
         for address in row["addresses"]:
-            six = ":" in address["addr"]
+            is_ipv6 = ":" in address["addr"]
             if any(
-                (name == "ip6") == six and pattern.search(address["addr"])
+                (name == "ip6") == is_ipv6 and pattern.search(address["addr"])
                 for pattern, name in patterns
             ):
                 server_ids.add(row["server_id"])
@@ -397,7 +397,7 @@ async def page_of_servers(
     connection.
     """
     fields = allowed_filters(call)
-    columns, tests = filter_predicates(fields)
+    columns, predicates = filter_predicates(fields)
     clauses = (*where, *deletion_conditions(call, fields), *conditions(call, fields))
     statement = (
         sa.select(TABLE.c.id, *(TABLE.c[name] for name in columns))
@@ -406,28 +406,28 @@ async def page_of_servers(
     )
     by_address = any(name in fields for name in ADDRESS_FILTERS)
     limit, marker = limit_of(call), call.query.get("marker")
-    simple = not tests and not by_address and marker is None
+    simple = not predicates and not by_address and marker is None
     nics: list[Row] = []
     async with database.read() as db:
         candidates = await rows.fetch_all(db, statement.limit(limit) if simple else statement)
         if by_address:
-            among = servers.NICS.c.server_id.in_(sa.select(TABLE.c.id).where(*clauses))
-            columns_of_nics = (servers.NICS.c.server_id, servers.NICS.c.addresses)
-            nics = await rows.fetch_all(db, sa.select(*columns_of_nics).where(among))
-    within = await find_servers_by_address(nics, fields) if by_address else set()
+            server_condition = servers.NICS.c.server_id.in_(sa.select(TABLE.c.id).where(*clauses))
+            nic_columns = (servers.NICS.c.server_id, servers.NICS.c.addresses)
+            nics = await rows.fetch_all(db, sa.select(*nic_columns).where(server_condition))
+    matching_ids = await find_servers_by_address(nics, fields) if by_address else set()
     ids = [
         str(row["id"])
-        async for row in in_turns(candidates, FILTER_BATCH_SIZE if tests else LIMIT_MAX)
-        if (not by_address or row["id"] in within) and all(test(row) for test in tests)
+        async for row in in_turns(candidates, FILTER_BATCH_SIZE if predicates else LIMIT_MAX)
+        if (not by_address or row["id"] in matching_ids) and all(predicate(row) for predicate in predicates)
     ]
     if marker is not None:
         if marker not in ids:
             raise bad_request(f"marker [{marker[:80]}] not found")
         ids = ids[ids.index(marker) + 1 :]
-    chosen = ids[:limit]
+    selected = ids[:limit]
     async with database.read() as db:
         server_rows = await rows.fetch_all(
-            db, sa.select(*selected_columns).where(TABLE.c.id.in_(chosen))
+            db, sa.select(*selected_columns).where(TABLE.c.id.in_(selected))
         )
     by_id = {row["id"]: row for row in server_rows}
-    return Page([by_id[name] for name in chosen if name in by_id], 0 < limit == len(chosen))
+    return Page([by_id[name] for name in selected if name in by_id], 0 < limit == len(selected))

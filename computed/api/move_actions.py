@@ -90,12 +90,12 @@ class MoveActions:
         async with self._database.write() as db:
             row = await self._row(db, call, "resize")
             old, new = row["flavor"], flavors.frozen(flavor)
-            more = {
+            increase = {
                 "cores": new["vcpus"] - old["vcpus"],
                 "ram": new["ram_mb"] - old["ram_mb"],
             }
-            more = {name: amount for name, amount in more.items() if amount > 0}
-            await quotas.check(db, row["project_id"], row["user_id"], more)
+            increase = {name: amount for name, amount in increase.items() if amount > 0}
+            await quotas.check(db, row["project_id"], row["user_id"], increase)
             if fields.get("OS-DCF:diskConfig"):
                 columns = {"disk_config": fields["OS-DCF:diskConfig"]}
                 await servers.change(db, self._service, row["id"], **columns)
@@ -136,10 +136,10 @@ class MoveActions:
         request_spec = await select_host.build_request_spec(
             db, {**row, "flavor": flavor}, host=host, excluded=excluded
         )
-        verdict = await select_host.select_and_claim(db, self._service, row, request_spec)
-        if verdict.host is None:
-            raise bad_request(verdict.summary())
-        target = verdict.host.name
+        selection = await select_host.select_and_claim(db, self._service, row, request_spec)
+        if selection.host is None:
+            raise bad_request(selection.summary())
+        target = selection.host.name
         columns = {
             "kind": kind,
             "target": target,
@@ -147,7 +147,7 @@ class MoveActions:
             "new_flavor_id": flavor["id"],
         }
         await migration_records.add(db, self._service, call, row, migration_id, columns)
-        doing = ActionStart(
+        action_start = ActionStart(
             "resize" if kind == "resize" else "migrate", "server.resize", "resize_prep", MOVE_S
         )
         await servers.begin(
@@ -155,7 +155,7 @@ class MoveActions:
             self._service,
             call,
             row,
-            doing,
+            action_start,
             {"progress": 0},
             flavor=flavor,
             host=target,
@@ -173,14 +173,14 @@ class MoveActions:
         """Confirm the resize and release the claim on the source host."""
         async with self._database.write() as db:
             row = await self._row(db, call, "confirmResize")
-            move = await self._open(db, row)
+            migration = await self._open(db, row)
             action_id = await servers.record_action_start(
                 db, self._service, call, row["id"], "confirmResize", event="compute_confirm_resize"
             )
-            await claims.release(db, self._service, move["id"])
-            await migration_records.set_status(db, self._service, move["id"], "confirmed")
-            end = states.ACTIVE if row["power"] == "running" else states.STOPPED
-            columns = {"vm_state": end, "old_flavor": None, "old_host": None}
+            await claims.release(db, self._service, migration["id"])
+            await migration_records.set_status(db, self._service, migration["id"], "confirmed")
+            vm_state = states.ACTIVE if row["power"] == "running" else states.STOPPED
+            columns = {"vm_state": vm_state, "old_flavor": None, "old_host": None}
             await servers.change(db, self._service, row["id"], **columns)
             await servers.record_action_finish(db, self._service, action_id, host=row["host"])
         self._service.wake()
@@ -189,17 +189,17 @@ class MoveActions:
         """Revert the server to its previous flavor and host."""
         async with self._database.write() as db:
             row = await self._row(db, call, "revertResize")
-            move = await self._open(db, row)
-            await migration_records.set_status(db, self._service, move["id"], "reverting")
-            doing = ActionStart("revertResize", "server.revert", "resize_reverting", MOVE_S)
+            migration = await self._open(db, row)
+            await migration_records.set_status(db, self._service, migration["id"], "reverting")
+            action_start = ActionStart("revertResize", "server.revert", "resize_reverting", MOVE_S)
             await servers.begin(
                 db,
                 self._service,
                 call,
                 row,
-                doing,
+                action_start,
                 host=row["old_host"],
-                migration_id=move["id"],
+                migration_id=migration["id"],
                 power_on=row["power"] == "running",
             )
         self._service.wake()
@@ -229,8 +229,8 @@ class MoveActions:
         return ApiResponse(None, 200)
 
     async def _evacuate(self, db: Connection, call: ApiRequest, row: Row, host: str) -> None:
-        old = await hosts.get_by_name(db, row["host"])
-        if old is not None and hosts.is_alive(self._service, old):
+        source_host = await hosts.get_by_name(db, row["host"])
+        if source_host is not None and hosts.is_alive(self._service, source_host):
             raise bad_request(f"Compute service of {row['host']} is still in use.")
         if host and await hosts.get_by_name(db, host) is None:
             raise bad_request(f"Compute host {host[:80]} not found.")
@@ -240,22 +240,22 @@ class MoveActions:
             db, row, host=host, excluded=frozenset({row["host"]})
         )
         await claims.release(db, self._service, row["id"])
-        verdict = await select_host.select_and_claim(db, self._service, row, request_spec)
-        if verdict.host is None:
-            raise bad_request(verdict.summary())
+        selection = await select_host.select_and_claim(db, self._service, row, request_spec)
+        if selection.host is None:
+            raise bad_request(selection.summary())
         migration_id = self._service.new_id()
         columns = {
             "kind": "evacuation",
-            "target": verdict.host.name,
+            "target": selection.host.name,
             "old_flavor_id": row["flavor_id"],
             "new_flavor_id": row["flavor_id"],
             "status": "accepted",
         }
         await migration_records.add(db, self._service, call, row, migration_id, columns)
-        doing = ActionStart("evacuate", "server.evacuate", "rebuilding", MOVE_S)
-        moved = {
-            "host": verdict.host.name,
-            "availability_zone": verdict.host.zone,
+        action_start = ActionStart("evacuate", "server.evacuate", "rebuilding", MOVE_S)
+        host_columns = {
+            "host": selection.host.name,
+            "availability_zone": selection.host.zone,
             "observed_power": "absent",
             "observed": {"disks": [], "interfaces": []},
             "present": False,
@@ -266,9 +266,9 @@ class MoveActions:
             self._service,
             call,
             row,
-            doing,
-            moved,
-            host=verdict.host.name,
+            action_start,
+            host_columns,
+            host=selection.host.name,
             migration_id=migration_id,
             power_on=power_on,
         )
@@ -285,9 +285,9 @@ class MoveActions:
                     db, self._service, call, row, name, {}
                 )
             hints = {**row["hints"], "shelved_image": image_id}
-            doing = ActionStart("shelve", "server.shelve", "shelving", MOVE_S)
+            action_start = ActionStart("shelve", "server.shelve", "shelving", MOVE_S)
             await servers.begin(
-                db, self._service, call, row, doing, {"hints": hints}, image_id=image_id
+                db, self._service, call, row, action_start, {"hints": hints}, image_id=image_id
             )
         self._service.wake()
 
@@ -314,8 +314,8 @@ class MoveActions:
             servers.check_unlocked(call, row)
             # A built server without a host must be offloaded, even if an operator has reset its
             # state.
-            away = servers.is_built(row) and not row["host"]
-            servers.check({**row, "vm_state": states.OFFLOADED} if away else row, "unshelve")
+            offloaded = servers.is_built(row) and not row["host"]
+            servers.check({**row, "vm_state": states.OFFLOADED} if offloaded else row, "unshelve")
             if "availability_zone" in fields:
                 zone = fields["availability_zone"]
                 if zone is not None and zone not in await hosts.zones(db):
@@ -326,19 +326,19 @@ class MoveActions:
             request_spec = await select_host.build_request_spec(
                 db, row, host=fields.get("host", "")
             )
-            verdict = await select_host.select_and_claim(db, self._service, row, request_spec)
-            if verdict.host is None:
-                raise conflict(verdict.summary())
+            selection = await select_host.select_and_claim(db, self._service, row, request_spec)
+            if selection.host is None:
+                raise conflict(selection.summary())
             columns = {
-                "host": verdict.host.name,
-                "availability_zone": verdict.host.zone,
+                "host": selection.host.name,
+                "availability_zone": selection.host.zone,
                 "pinned_zone": row["pinned_zone"],
                 "observed_power": "absent",
                 "observed": {"disks": [], "interfaces": []},
             }
-            doing = ActionStart("unshelve", "server.unshelve", "unshelving", MOVE_S)
+            action_start = ActionStart("unshelve", "server.unshelve", "unshelving", MOVE_S)
             image_id = row["hints"].get("shelved_image", "")
-            await servers.begin(db, self._service, call, row, doing, columns, image_id=image_id)
+            await servers.begin(db, self._service, call, row, action_start, columns, image_id=image_id)
         self._service.wake()
 
     async def live(self, call: ApiRequest) -> None:

@@ -56,37 +56,37 @@ class NetworkActions:
     async def add_floating(self, call: ApiRequest) -> None:
         """Associate a floating IP with one of the server's ports (up to 2.43)."""
         fields = call.body["addFloatingIp"]
-        row, floating = await self._get_server_and_floating_ip(call, fields["address"])
-        if floating is None:
+        row, floating_ip = await self._get_server_and_floating_ip(call, fields["address"])
+        if floating_ip is None:
             raise Fault(404, "floating IP not found")
         async with self._database.read() as db:
             nics = await servers.get_nics(db, row["id"])
         fixed_address = fields.get("fixed_address")
         for nic in nics:
-            inside = [address["addr"] for address in nic["addresses"] if address["type"] == "fixed"]
-            inside = [
+            fixed_ips = [address["addr"] for address in nic["addresses"] if address["type"] == "fixed"]
+            fixed_ips = [
                 address
-                for address in inside
+                for address in fixed_ips
                 if ":" not in address and fixed_address in {None, address}
             ]
-            if nic["port_id"] and inside:
-                change = {"port_id": nic["port_id"], "fixed_ip_address": inside[0]}
-                await self._update_floating_ip(call, floating, change)
+            if nic["port_id"] and fixed_ips:
+                change = {"port_id": nic["port_id"], "fixed_ip_address": fixed_ips[0]}
+                await self._update_floating_ip(call, floating_ip, change)
                 return
         raise bad_request("No fixed IP addresses available: unable to associate floating IP.")
 
     async def remove_floating(self, call: ApiRequest) -> None:
         """Disassociate a floating IP from the server."""
-        row, floating = await self._get_server_and_floating_ip(
+        row, floating_ip = await self._get_server_and_floating_ip(
             call, call.body["removeFloatingIp"]["address"]
         )
-        if floating is None:
+        if floating_ip is None:
             raise Fault(404, "floating IP not found")
         async with self._database.read() as db:
             ports = {nic["port_id"] for nic in await servers.get_nics(db, row["id"])}
-        if floating.get("port_id") not in ports:
+        if floating_ip.get("port_id") not in ports:
             raise conflict(f"Floating IP is not associated with instance {row['id']}")
-        await self._update_floating_ip(call, floating, {"port_id": None})
+        await self._update_floating_ip(call, floating_ip, {"port_id": None})
 
     async def _get_server_and_floating_ip(
         self, call: ApiRequest, address: str
@@ -100,8 +100,8 @@ class NetworkActions:
         floating_ips = body["floatingips"] if status == 200 else []
         return row, floating_ips[0] if floating_ips else None
 
-    async def _update_floating_ip(self, call: ApiRequest, floating: Row, change: Row) -> None:
-        path = f"/network/v2.0/floatingips/{floating['id']}"
+    async def _update_floating_ip(self, call: ApiRequest, floating_ip: Row, change: Row) -> None:
+        path = f"/network/v2.0/floatingips/{floating_ip['id']}"
         status, body = await self._service.apps.ask(call, "PUT", path, {"floatingip": change})
         if status >= 300:
             raise bad_request(f"Unable to associate floating IP: {error_message(body)}")
@@ -128,10 +128,10 @@ class NetworkActions:
                         "Network requires port_security_enabled and subnet associated."
                     )
                 was_associated = was_associated or group_id in port.group_ids
-                left = [other_id for other_id in port.group_ids if other_id != group_id]
-                left += [group_id] if add else []
-                await networks.set_groups(db, service_context, port.id, left)
-                remaining_group_ids |= set(left)
+                group_ids = [other_id for other_id in port.group_ids if other_id != group_id]
+                group_ids += [group_id] if add else []
+                await networks.set_groups(db, service_context, port.id, group_ids)
+                remaining_group_ids |= set(group_ids)
             if not add and not was_associated:
                 raise Fault(
                     404, f"Security group {group_id} not associated with the instance {row['id']}"

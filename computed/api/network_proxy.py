@@ -148,7 +148,7 @@ class NetworkProxy:
         }
 
     async def _render_floating_ip(self, client: ProxyClient, row: Row) -> dict[str, Any]:
-        pools = {one_of["id"]: one_of["name"] for one_of in await self._external(client)}
+        pools = {network["id"]: network["name"] for network in await self._external(client)}
         server_id = None
         if row.get("port_id"):
             port = await client.network("GET", f"/ports/{row['port_id']}")
@@ -199,7 +199,7 @@ class NetworkProxy:
         await self._authorized_client(call).network("DELETE", path, what=f"Floating IP {name[:80]}")
 
     async def _group(self, call: ApiRequest, row: Row) -> dict[str, Any]:
-        ids = {one_of.get("remote_group_id") for one_of in row.get("security_group_rules", ())}
+        ids = {rule.get("remote_group_id") for rule in row.get("security_group_rules", ())}
         names = await self._names(call, ids)
         return {
             "id": row["id"],
@@ -207,9 +207,9 @@ class NetworkProxy:
             "description": row.get("description") or "",
             "tenant_id": row.get("tenant_id") or row.get("project_id"),
             "rules": [
-                self._rule(one_of, names)
-                for one_of in row.get("security_group_rules", ())
-                if one_of["direction"] == "ingress"
+                self._rule(rule, names)
+                for rule in row.get("security_group_rules", ())
+                if rule["direction"] == "ingress"
             ],
         }
 
@@ -243,7 +243,7 @@ class NetworkProxy:
 
         Visibility is checked because a rule may reference any group ID.
         """
-        group_ids = sorted(one_of for one_of in ids if one_of)
+        group_ids = sorted(group_id for group_id in ids if group_id)
         async with self._service.database.read() as db:
             return await self._service.networks.group_names(db, call, group_ids)
 
@@ -361,11 +361,11 @@ class NetworkProxy:
         client = self._authorized_client(call)
         async with self._service.database.read() as db:
             row = await get_authorized_server(db, call)
-            held_ports = await get_ports(db, self._service, await servers.get_nics(db, row["id"]))
-        ids = {group for port in held_ports.values() for group in port.group_ids}
+            ports = await get_ports(db, self._service, await servers.get_nics(db, row["id"]))
+        ids = {group for port in ports.values() for group in port.group_ids}
         if not ids:
             return {"security_groups": []}
-        query = urlencode([("id", one_of) for one_of in sorted(ids)])
+        query = urlencode([("id", group_id) for group_id in sorted(ids)])
         response_body = await client.network("GET", f"/security-groups?{query}")
         return {
             "security_groups": [

@@ -59,61 +59,61 @@ class Quotas:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        single, rule = "/os-quota-sets/{target_id}", f"{API}os-quota-sets"
-        top, classes = "/os-quota-class-sets/{class_name}", f"{API}os-quota-class-sets"
+        item_path, rule = "/os-quota-sets/{target_id}", f"{API}os-quota-sets"
+        base_path, classes = "/os-quota-class-sets/{class_name}", f"{API}os-quota-class-sets"
         return with_project_variants(
             [
-                Route("GET", single, f"{rule}:show", self.show),
-                Route("GET", f"{single}/detail", f"{rule}:detail", self.detail),
-                Route("GET", f"{single}/defaults", f"{rule}:defaults", self.defaults),
-                Route("PUT", single, f"{rule}:update", self.update, 200, BODY),
-                Route("DELETE", single, f"{rule}:delete", self.delete, 202),
-                Route("GET", top, f"{classes}:show", self.show_class),
-                Route("PUT", top, f"{classes}:update", self.update_class, 200, CLASS_BODY),
+                Route("GET", item_path, f"{rule}:show", self.show),
+                Route("GET", f"{item_path}/detail", f"{rule}:detail", self.detail),
+                Route("GET", f"{item_path}/defaults", f"{rule}:defaults", self.defaults),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, BODY),
+                Route("DELETE", item_path, f"{rule}:delete", self.delete, 202),
+                Route("GET", base_path, f"{classes}:show", self.show_class),
+                Route("PUT", base_path, f"{classes}:update", self.update_class, 200, CLASS_BODY),
             ]
         )
 
     def _target(self, call: ApiRequest) -> str:
-        target = call.variables["target_id"]
-        if not target or len(target) > 64 or not target.replace("-", "").replace("_", "").isalnum():
-            raise bad_request(f"Project ID {target[:80]} is not a valid project.")
-        call.allow(of={"project_id": target})
-        return target
+        project_id = call.variables["target_id"]
+        if not project_id or len(project_id) > 64 or not project_id.replace("-", "").replace("_", "").isalnum():
+            raise bad_request(f"Project ID {project_id[:80]} is not a valid project.")
+        call.allow(of={"project_id": project_id})
+        return project_id
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show the limits of a project, or of a user within the project."""
-        target = self._target(call)
+        project_id = self._target(call)
         async with self._database.read() as db:
-            limits = await quotas.get_limits(db, target, call.query.get("user_id") or "")
+            limits = await quotas.get_limits(db, project_id, call.query.get("user_id") or "")
         return {
             "quota_set": {
-                "id": target,
+                "id": project_id,
                 **{name: limits[name] for name in quota_resource_names(call)},
             }
         }
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """Show the limits together with current usage."""
-        target = self._target(call)
+        project_id = self._target(call)
         user_id = call.query.get("user_id") or ""
         async with self._database.read() as db:
-            limits = await quotas.get_limits(db, target, user_id)
-            used = await quotas.get_usage(db, target, user_id)
+            limits = await quotas.get_limits(db, project_id, user_id)
+            used = await quotas.get_usage(db, project_id, user_id)
         details = {
             name: {"limit": limits[name], "in_use": used.get(name, 0), "reserved": 0}
             for name in quota_resource_names(call)
         }
-        return {"quota_set": {"id": target, **details}}
+        return {"quota_set": {"id": project_id, **details}}
 
     async def defaults(self, call: ApiRequest) -> dict[str, Any]:
         """Show the default limits, which apply to projects without their own."""
-        target = call.variables["target_id"]
+        project_id = call.variables["target_id"]
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             limits = await quotas.defaults(db)
         return {
             "quota_set": {
-                "id": target,
+                "id": project_id,
                 **{name: limits[name] for name in quota_resource_names(call)},
             }
         }
@@ -134,44 +134,44 @@ class Quotas:
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Set the limits of a project or user."""
-        target = self._target(call)
+        project_id = self._target(call)
         user_id = call.query.get("user_id") or ""
         fields = call.part("quota_set")
         new_limits = self._limits(call, fields)
         force = as_bool(fields.get("force", False))
         async with self._database.write() as db:
-            used = await quotas.get_usage(db, target, user_id)
-            above = await quotas.get_limits(db, target) if user_id else {}
+            used = await quotas.get_usage(db, project_id, user_id)
+            project_limits = await quotas.get_limits(db, project_id) if user_id else {}
             for name, limit in new_limits.items():
                 if not force and 0 <= limit < used.get(name, 0):
                     raise bad_request(
                         f"Quota limit {limit} for {name} must be greater than or equal to "
                         f"already used and reserved {used[name]}."
                     )
-                if user_id and 0 <= above[name] < (limit if limit >= 0 else AMOUNT_MAX):
+                if user_id and 0 <= project_limits[name] < (limit if limit >= 0 else AMOUNT_MAX):
                     raise bad_request(
                         f"Quota limit {limit} for {name} must be less than or equal to "
-                        f"{above[name]}."
+                        f"{project_limits[name]}."
                     )
-                key = {"project_id": target, "user_id": user_id, "resource": name}
+                key = {"project_id": project_id, "user_id": user_id, "resource": name}
                 await self._put(db, quotas.TABLE, key, limit)
-            limits = await quotas.get_limits(db, target, user_id)
+            limits = await quotas.get_limits(db, project_id, user_id)
         return {"quota_set": {name: limits[name] for name in quota_resource_names(call)}}
 
     async def _put(self, db: Connection, table: sa.Table, key: dict[str, str], limit: int) -> None:
-        same = [table.c[name] == value for name, value in key.items()]
-        if not await rows.update_where(db, table, {"hard_limit": limit}, *same):
+        conditions = [table.c[name] == value for name, value in key.items()]
+        if not await rows.update_where(db, table, {"hard_limit": limit}, *conditions):
             await rows.insert(db, table, {**key, "hard_limit": limit})
 
     async def delete(self, call: ApiRequest) -> None:
         """Reset the limits to the defaults."""
-        target = self._target(call)
+        project_id = self._target(call)
         table = quotas.TABLE
-        same = [table.c.project_id == target]
+        conditions = [table.c.project_id == project_id]
         if call.query.get("user_id"):
-            same.append(table.c.user_id == call.query.get("user_id"))
+            conditions.append(table.c.user_id == call.query.get("user_id"))
         async with self._database.write() as db:
-            await rows.delete(db, table, *same)
+            await rows.delete(db, table, *conditions)
 
     async def show_class(self, call: ApiRequest) -> dict[str, Any]:
         """Show the limits of a quota class; the class `default` applies to all projects."""
@@ -214,12 +214,12 @@ class Limits:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         caller_project_id = call.identity.project_id
         call.allow(of={"project_id": caller_project_id})
-        target = call.query.get("tenant_id")
-        if target is not None and target != caller_project_id:
+        project_id = call.query.get("tenant_id")
+        if project_id is not None and project_id != caller_project_id:
             call.allow(f"{API}limits:other_project")
         async with self._database.read() as db:
-            limits = await quotas.get_limits(db, target or caller_project_id)
-            used = await quotas.get_usage(db, target or caller_project_id)
+            limits = await quotas.get_limits(db, project_id or caller_project_id)
+            used = await quotas.get_usage(db, project_id or caller_project_id)
         absolute = {
             "maxTotalInstances": limits["instances"],
             "maxTotalCores": limits["cores"],
@@ -258,13 +258,13 @@ class Usage:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, rule = "/os-simple-tenant-usage", f"{API}os-simple-tenant-usage"
+        base_path, rule = "/os-simple-tenant-usage", f"{API}os-simple-tenant-usage"
         audit = f"{API}os-instance-usage-audit-log"
         log = "/os-instance_usage_audit_log"
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:list", self.list),
-                Route("GET", f"{top}/{{target_id}}", f"{rule}:show", self.show),
+                Route("GET", base_path, f"{rule}:list", self.list),
+                Route("GET", f"{base_path}/{{target_id}}", f"{rule}:show", self.show),
                 Route("GET", log, f"{audit}:list", self.audit),
                 Route("GET", f"{log}/{{before}}", f"{audit}:show", self.audit_before),
             ]
@@ -304,10 +304,10 @@ class Usage:
 
     def _server_usage(self, row: Row, start_us: int, end_us: int) -> dict[str, Any]:
         flavor = row["flavor"]
-        began = max(start_us, row["launched_us"] or row["created_us"])
+        started_us = max(start_us, row["launched_us"] or row["created_us"])
         until_us = row["deleted_us"] or self._service.now_us()
         # Future hours are not counted.
-        hours = max(0, min(end_us, until_us) - began) / HOUR_US
+        hours = max(0, min(end_us, until_us) - started_us) / HOUR_US
         return {
             "name": row["name"],
             "instance_id": row["id"],
@@ -326,10 +326,10 @@ class Usage:
         }
 
     def _project_usage(
-        self, target: str, usages: Sequence[dict[str, Any]], period: tuple[int, int]
+        self, project_id: str, usages: Sequence[dict[str, Any]], period: tuple[int, int]
     ) -> dict[str, Any]:
         return {
-            "tenant_id": target,
+            "tenant_id": project_id,
             "start": format_precise_time(period[0]),
             "stop": format_precise_time(period[1]),
             "total_hours": sum(usage["hours"] for usage in usages),
@@ -357,8 +357,8 @@ class Usage:
             by_project.setdefault(row["project_id"], []).append(self._server_usage(row, *period))
         detailed = call.query.get("detailed") == "1"
         tenant_usages = []
-        for target, usages in by_project.items():
-            body = self._project_usage(target, usages, period)
+        for project_id, usages in by_project.items():
+            body = self._project_usage(project_id, usages, period)
             if detailed:
                 body["server_usages"] = usages
             tenant_usages.append(body)
@@ -366,17 +366,17 @@ class Usage:
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Report the usage of one project."""
-        target = call.variables["target_id"]
-        call.allow(of={"project_id": target})
+        project_id = call.variables["target_id"]
+        call.allow(of={"project_id": project_id})
         period = self._period(call)
         server_rows, links = self._page(
-            call, await self._servers(*period, target), "tenant_usage_links"
+            call, await self._servers(*period, project_id), "tenant_usage_links"
         )
         if not server_rows:
             return {"tenant_usage": {}}
         usages = [self._server_usage(row, *period) for row in server_rows]
         return {
-            "tenant_usage": {**self._project_usage(target, usages, period), "server_usages": usages}
+            "tenant_usage": {**self._project_usage(project_id, usages, period), "server_usages": usages}
         } | links
 
     async def audit(self, call: ApiRequest) -> dict[str, Any]:

@@ -52,33 +52,33 @@ class Pattern:
         # Cache of masks per character, including class atoms.
         self._atoms_by_char: dict[str, int] = {}
         classes: dict[str, tuple[CharPredicate, int]] = {}
-        for at, (written, predicate, quantifier) in enumerate(atoms):
-            bit = 1 << at
+        for index, (token, predicate, quantifier) in enumerate(atoms):
+            bit = 1 << index
             self._optional |= bit * (quantifier in {"*", "?"})
             self._repeated |= bit * (quantifier in {"*", "+"})
             if predicate is None:
-                self._chars[written] = self._chars.get(written, 0) | bit
+                self._chars[token] = self._chars.get(token, 0) | bit
             else:
-                classes[written] = predicate, classes.get(written, (predicate, 0))[1] | bit
+                classes[token] = predicate, classes.get(token, (predicate, 0))[1] | bit
         if len(classes) > CLASSES_MAX:
             raise bad_request("The pattern has too many different classes.")
         self._classes = tuple(classes.values())
 
     def search(self, text: str) -> bool:
         """Return True if the pattern matches anywhere in `text` that its anchors allow."""
-        begin = live = self._epsilon_closure(1)
+        initial = active = self._epsilon_closure(1)
         if self._from_start:
-            begin = 0
+            initial = 0
         end, mask_cache, repeated = self._end, self._atoms_by_char, self._repeated
         for char in text:
-            if live & end and not self._to_end:
+            if active & end and not self._to_end:
                 return True
-            fitting = mask_cache.get(char)
-            if fitting is None:
-                fitting = mask_cache[char] = self._matching_atoms(char)
-            matched = live & fitting
-            live = self._epsilon_closure(matched << 1 | matched & repeated) | begin
-        return bool(live & end)
+            mask = mask_cache.get(char)
+            if mask is None:
+                mask = mask_cache[char] = self._matching_atoms(char)
+            matched = active & mask
+            active = self._epsilon_closure(matched << 1 | matched & repeated) | initial
+        return bool(active & end)
 
     def _matching_atoms(self, char: str) -> int:
         matched_atoms = self._chars.get(char, 0)
@@ -98,43 +98,43 @@ class Pattern:
 
 def _parse(text: str) -> list[_Atom]:
     atoms: list[_Atom] = []
-    at = 0
-    while at < len(text):
-        begin = at
-        predicate, at = _parse_atom(text, at)
-        written = text[begin:at]
-        quantifier = text[at] if at < len(text) and text[at] in "*+?" else ""
-        at += len(quantifier)
-        atoms.append(_Atom(written if predicate else written[-1], predicate, quantifier))
+    index = 0
+    while index < len(text):
+        begin = index
+        predicate, index = _parse_atom(text, index)
+        token = text[begin:index]
+        quantifier = text[index] if index < len(text) and text[index] in "*+?" else ""
+        index += len(quantifier)
+        atoms.append(_Atom(token if predicate else token[-1], predicate, quantifier))
     return atoms
 
 
-def _parse_atom(text: str, at: int) -> tuple[CharPredicate | None, int]:
-    """Return the predicate of the atom at `at` and the offset of the next atom.
+def _parse_atom(text: str, index: int) -> tuple[CharPredicate | None, int]:
+    """Return the predicate of the atom at `index` and the offset of the next atom.
 
     The predicate is None for a literal, which is the last character read.
     """
-    char = text[at]
+    char = text[index]
     if char == "\\":
-        if at + 1 >= len(text):
+        if index + 1 >= len(text):
             raise bad_request("The pattern ends with a backslash.")
-        return CLASSES.get(text[at + 1]), at + 2
+        return CLASSES.get(text[index + 1]), index + 2
     if char == ".":
-        return (lambda _: True), at + 1
+        return (lambda _: True), index + 1
     if char == "[":
-        return _class(text, at + 1)
+        return _class(text, index + 1)
     if char in "()|{}*+?":
         raise bad_request(f"'{char}' is not allowed there in a pattern.")
-    return None, at + 1
+    return None, index + 1
 
 
-def _class(text: str, at: int) -> tuple[CharPredicate, int]:
-    end = text.find("]", at + 1)
+def _class(text: str, index: int) -> tuple[CharPredicate, int]:
+    end = text.find("]", index + 1)
     if end < 0:
         raise bad_request("The pattern has an unterminated character class.")
-    inside = text[at:end]
-    negated = inside.startswith("^")
-    chars, ranges = _members(inside.removeprefix("^"))
+    class_text = text[index:end]
+    negated = class_text.startswith("^")
+    chars, ranges = _members(class_text.removeprefix("^"))
 
     def matches(char: str) -> bool:
         return negated != (char in chars or any(low <= char <= high for low, high in ranges))
@@ -142,15 +142,15 @@ def _class(text: str, at: int) -> tuple[CharPredicate, int]:
     return matches, end + 1
 
 
-def _members(inside: str) -> tuple[set[str], list[tuple[str, str]]]:
+def _members(class_text: str) -> tuple[set[str], list[tuple[str, str]]]:
     chars: set[str] = set()
     ranges: list[tuple[str, str]] = []
-    at = 0
-    while at < len(inside):
-        if at + 2 < len(inside) and inside[at + 1] == "-":
-            ranges.append((inside[at], inside[at + 2]))
-            at += 3
+    index = 0
+    while index < len(class_text):
+        if index + 2 < len(class_text) and class_text[index + 1] == "-":
+            ranges.append((class_text[index], class_text[index + 2]))
+            index += 3
         else:
-            chars.add(inside[at])
-            at += 1
+            chars.add(class_text[index])
+            index += 1
     return chars, ranges

@@ -45,23 +45,23 @@ def as_bool(value: Any) -> bool:
     return value in TRUE
 
 
-def integer(least: int, most: int = INT_MAX) -> Check:
+def integer(minimum: int, maximum: int = INT_MAX) -> Check:
     """Return a validator for an integer in a range, which may be given as a string."""
 
     def check(value: Any, where: str) -> None:
-        number(value, where, least, most)
+        number(value, where, minimum, maximum)
 
     return check
 
 
-def number(value: Any, where: str, least: int, most: int = INT_MAX) -> int:
+def number(value: Any, where: str, minimum: int, maximum: int = INT_MAX) -> int:
     """Parse an integer or numeric string within a range, or raise Fault 400."""
     if isinstance(value, str) and re.fullmatch(r"-?[0-9]{1,18}", value):
         value = int(value)
     if isinstance(value, bool) or not isinstance(value, int):
         raise invalid_field(where, value, "is not an integer")
-    if not least <= value <= most:
-        raise invalid_field(where, value, f"is not between {least} and {most}")
+    if not minimum <= value <= maximum:
+        raise invalid_field(where, value, f"is not between {minimum} and {maximum}")
     return value
 
 
@@ -128,11 +128,11 @@ def any_address(value: Any, where: str) -> None:
         raise invalid_field(where, value, "is not an IP address") from None
 
 
-def base64_text(most: int) -> Check:
+def base64_text(maximum: int) -> Check:
     """Return a validator for a Base64 string of limited length."""
 
     def check(value: Any, where: str) -> None:
-        text(0, most)(value, where)
+        text(0, maximum)(value, where)
         try:
             base64.b64decode(value, validate=True)
         except (binascii.Error, ValueError):

@@ -75,7 +75,7 @@ class ServerActions:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        here: list[tuple[str, str, Any, int, Check]] = [
+        definitions: list[tuple[str, str, Any, int, Check]] = [
             ("reboot", "servers:reboot", self.reboot, 202, REBOOT),
             ("lock", "os-lock-server:lock", self.lock, 202, LOCK),
             ("unlock", "os-lock-server:unlock", self.unlock, 202, empty),
@@ -97,7 +97,7 @@ class ServerActions:
                 empty,
             ),
         ]
-        actions = [Action(key, API + rule, call, ok, body) for key, rule, call, ok, body in here]
+        actions = [Action(key, API + rule, call, status, body) for key, rule, call, status, body in definitions]
         actions += [
             Action(key, API + rule, self.power, 202, empty) for key, (rule, *_) in POWER.items()
         ]
@@ -140,9 +140,9 @@ class ServerActions:
             disk_id = row["rescue"]["disk_id"]
             await servers.add_job(db, self._service, call, "disk.drop", row["id"], disk_id=disk_id)
         action_name = action.removesuffix("_hard")
-        doing = ActionStart(action_name, "server.power", states.ACTIONS[action].task, STOP_S)
+        action_start = ActionStart(action_name, "server.power", states.ACTIONS[action].task, STOP_S)
         number = columns["command_number"] if command else 0
-        await servers.begin(db, self._service, call, row, doing, columns, power=goal, number=number)
+        await servers.begin(db, self._service, call, row, action_start, columns, power=goal, number=number)
 
     async def reboot(self, call: ApiRequest) -> None:
         """Reboot the server through the guest (soft) or by resetting its power (hard)."""
@@ -162,7 +162,7 @@ class ServerActions:
             )
         async with self._database.write() as db:
             row = await self._row(db, call, locked=True)
-            owner = (
+            is_owner = (
                 row["user_id"] == call.identity.user_id
                 or row["project_id"] == call.identity.project_id
             )
@@ -172,7 +172,7 @@ class ServerActions:
                 self._service,
                 row["id"],
                 locked=True,
-                locked_by="owner" if owner and not call.is_allowed("context_is_admin") else "admin",
+                locked_by="owner" if is_owner and not call.is_allowed("context_is_admin") else "admin",
                 locked_reason=(fields or {}).get("locked_reason"),
             )
 
@@ -225,8 +225,8 @@ class ServerActions:
             "position": len(disks),
         }
         await rows.insert(db, servers.DISKS, disk)
-        doing = ActionStart("rescue", "server.rescue", "rescuing")
-        await servers.begin(db, self._service, call, row, doing, disk_id=disk["id"])
+        action_start = ActionStart("rescue", "server.rescue", "rescuing")
+        await servers.begin(db, self._service, call, row, action_start, disk_id=disk["id"])
         return row
 
     async def unrescue(self, call: ApiRequest) -> None:
@@ -234,8 +234,8 @@ class ServerActions:
         async with self._database.write() as db:
             row = await self._row(db, call)
             servers.check(row, "unrescue")
-            doing = ActionStart("unrescue", "server.unrescue", "unrescuing")
-            await servers.begin(db, self._service, call, row, doing)
+            action_start = ActionStart("unrescue", "server.unrescue", "unrescuing")
+            await servers.begin(db, self._service, call, row, action_start)
         self._service.wake()
 
     async def rebuild(self, call: ApiRequest) -> ApiResponse:
@@ -255,32 +255,32 @@ class ServerActions:
                 row["image_id"]
             )  # Otherwise the server boots from a user's volume.
             create_request.check_size(image, row["flavor"], local=has_local_root)
-            again = has_local_root or await self._check_root_reimage(db, call, row, image.id)
+            reimage = has_local_root or await self._check_root_reimage(db, call, row, image.id)
             room_gb = 0 if has_local_root else image.min_disk  # A user's volume may have any size.
-            fresh = create_request.root_disk_row(self._service, image, row["flavor"], room_gb)
+            new_root = create_request.root_disk_row(self._service, image, row["flavor"], room_gb)
             disk_rows = await servers.get_disks(db, row["id"])
             others = [disk for disk in disk_rows if disk["boot_index"] != 0]
             create_request.check_buses(
-                image.properties, [*others, fresh] if has_local_root else disk_rows
+                image.properties, [*others, new_root] if has_local_root else disk_rows
             )
             used_devices = {disk["device"] for disk in others}
-            device = create_request.free_device(used_devices, fresh["bus"])
-            fresh |= {"server_id": row["id"], "boot_index": -1, "device": device}
+            device = create_request.free_device(used_devices, new_root["bus"])
+            new_root |= {"server_id": row["id"], "boot_index": -1, "device": device}
             await transaction.check_items(db, row["project_id"], fields)
             columns = await self._rebuild_columns(db, call, row, fields)
-            columns["progress"], frozen = 0, create_request.frozen_image(image)
+            columns["progress"], image_metadata = 0, create_request.frozen_image(image)
             # A volume-backed server takes on the image's properties only after the volume is
             # reimaged.
-            job_params: Row = {"image_id": image.id if again else "", "image": frozen}
+            job_params: Row = {"image_id": image.id if reimage else "", "image": image_metadata}
             if has_local_root:
-                columns |= {"image_id": image.id, "image": frozen}
-                await rows.insert(db, servers.DISKS, fresh)
+                columns |= {"image_id": image.id, "image": image_metadata}
+                await rows.insert(db, servers.DISKS, new_root)
                 before = {name: row[name] for name in ("image_id", "image", "root_device")}
                 columns["root_device"] = device
-                job_params = {"disk_id": fresh["id"], "before": before}
-            work = "server.rebuild" if has_local_root else "server.reimage"
-            doing = ActionStart("rebuild", work, "rebuilding")
-            await servers.begin(db, self._service, call, row, doing, columns, **job_params)
+                job_params = {"disk_id": new_root["id"], "before": before}
+            job_kind = "server.rebuild" if has_local_root else "server.reimage"
+            action_start = ActionStart("rebuild", job_kind, "rebuilding")
+            await servers.begin(db, self._service, call, row, action_start, columns, **job_params)
             await rename_ports(db, self._service, row, columns.get("hostname"))
             password = fields.get("adminPass") or create_request.generate_password(self._service)
             await drive_secrets.store(db, self._service, row, admin_pass=password)
@@ -441,8 +441,8 @@ class ServerActions:
         length = fields.get("length")
         async with self._database.read() as db:
             row = await self._row(db, call, locked=True)
-        text_ = await consoles.output(self._service, row)
-        lines = text_.split("\n")
+        console_log = await consoles.output(self._service, row)
+        lines = console_log.split("\n")
         if length is not None and int(length) >= 0:
             lines = lines[-int(length) :] if int(length) else []
         return {"output": "\n".join(lines)}

@@ -30,16 +30,16 @@ class Metadata:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/servers/{server_id}/metadata"
-        single, rule = f"{top}/{{key}}", f"{API}server-metadata"
+        base_path = "/servers/{server_id}/metadata"
+        item_path, rule = f"{base_path}/{{key}}", f"{API}server-metadata"
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:index", self.list),
-                Route("POST", top, f"{rule}:create", self.add, 200, MANY),
-                Route("PUT", top, f"{rule}:update_all", self.replace, 200, MANY),
-                Route("GET", single, f"{rule}:show", self.show),
-                Route("PUT", single, f"{rule}:update", self.set, 200, SINGLE),
-                Route("DELETE", single, f"{rule}:delete", self.remove, 204),
+                Route("GET", base_path, f"{rule}:index", self.list),
+                Route("POST", base_path, f"{rule}:create", self.add, 200, MANY),
+                Route("PUT", base_path, f"{rule}:update_all", self.replace, 200, MANY),
+                Route("GET", item_path, f"{rule}:show", self.show),
+                Route("PUT", item_path, f"{rule}:update", self.set, 200, SINGLE),
+                Route("DELETE", item_path, f"{rule}:delete", self.remove, 204),
             ]
         )
 
@@ -96,8 +96,8 @@ class Metadata:
             servers.check_unlocked(call, row)
             if key not in row["metadata"]:
                 raise Fault(404, "Metadata item was not found")
-            left = {name: value for name, value in row["metadata"].items() if name != key}
-            await self._write(db, row, left, action="delete")
+            remaining = {name: value for name, value in row["metadata"].items() if name != key}
+            await self._write(db, row, remaining, action="delete")
 
 
 class Tags:
@@ -108,16 +108,16 @@ class Tags:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/servers/{server_id}/tags", "/servers/{server_id}/tags/{tag}"
+        base_path, item_path = "/servers/{server_id}/tags", "/servers/{server_id}/tags/{tag}"
         rule, since = f"{API}os-server-tags", (2, 26)
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:index", self.list, since=since),
-                Route("PUT", top, f"{rule}:update_all", self.replace, 200, TAGS, since=since),
-                Route("DELETE", top, f"{rule}:delete_all", self.clear, 204, since=since),
-                Route("GET", single, f"{rule}:show", self.show, 204, since=since),
-                Route("PUT", single, f"{rule}:update", self.add, 204, since=since),
-                Route("DELETE", single, f"{rule}:delete", self.remove, 204, since=since),
+                Route("GET", base_path, f"{rule}:index", self.list, since=since),
+                Route("PUT", base_path, f"{rule}:update_all", self.replace, 200, TAGS, since=since),
+                Route("DELETE", base_path, f"{rule}:delete_all", self.clear, 204, since=since),
+                Route("GET", item_path, f"{rule}:show", self.show, 204, since=since),
+                Route("PUT", item_path, f"{rule}:update", self.add, 204, since=since),
+                Route("DELETE", item_path, f"{rule}:delete", self.remove, 204, since=since),
             ]
         )
 
@@ -164,8 +164,8 @@ class Tags:
             if tag_name in row["tags"]:
                 return ApiResponse(None, 204)
             await self._write(db, call, {*row["tags"], tag_name})
-        where = call.url("v2.1", "servers", row["id"], "tags", tag_name)
-        return ApiResponse(None, 201, (("Location", where),))
+        location = call.url("v2.1", "servers", row["id"], "tags", tag_name)
+        return ApiResponse(None, 201, (("Location", location),))
 
     async def remove(self, call: ApiRequest) -> None:
         """Remove a tag."""
@@ -183,11 +183,11 @@ class Password:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, rule = "/servers/{server_id}/os-server-password", f"{API}os-server-password"
+        base_path, rule = "/servers/{server_id}/os-server-password", f"{API}os-server-password"
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:show", self.show),
-                Route("DELETE", top, f"{rule}:clear", self.clear, 204),
+                Route("GET", base_path, f"{rule}:show", self.show),
+                Route("DELETE", base_path, f"{rule}:clear", self.clear, 204),
             ]
         )
 

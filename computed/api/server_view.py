@@ -53,12 +53,12 @@ async def load_context(
     statuses: dict[str, str] = {}
     if call.microversion >= (2, 16) and call.is_allowed("os_compute_api:servers:show:host_status"):
         for row in await hosts.list_liveness(db):
-            up = (
+            liveness = (
                 "UP"
                 if hosts.is_alive(service, row)
                 else ("DOWN" if row["forced_down"] else "UNKNOWN")
             )
-            statuses[row["name"]] = "MAINTENANCE" if row["disabled"] else up
+            statuses[row["name"]] = "MAINTENANCE" if row["disabled"] else liveness
     return Context(
         service,
         disks,

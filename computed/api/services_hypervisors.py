@@ -69,27 +69,27 @@ class Services:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single, rule = "/os-services", "/os-services/{service_id}", f"{API}os-services"
-        old = [
-            Route("PUT", f"{top}/{verb}", f"{rule}:update", self.legacy_update, 200, UPDATE)
+        base_path, item_path, rule = "/os-services", "/os-services/{service_id}", f"{API}os-services"
+        legacy_routes = [
+            Route("PUT", f"{base_path}/{verb}", f"{rule}:update", self.legacy_update, 200, UPDATE)
             for verb in ("enable", "disable", "disable-log-reason", "force-down")
         ]
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:list", self.list),
-                Route("PUT", single, f"{rule}:update", self.update, 200, UPDATE, since=(2, 53)),
-                Route("DELETE", single, f"{rule}:delete", self.delete, 204),
+                Route("GET", base_path, f"{rule}:list", self.list),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, UPDATE, since=(2, 53)),
+                Route("DELETE", item_path, f"{rule}:delete", self.delete, 204),
             ]
-        ) + with_project_variants(old, until=(2, 52))
+        ) + with_project_variants(legacy_routes, until=(2, 52))
 
     def _render(self, call: ApiRequest, row: Row, zone: str) -> dict[str, Any]:
         version = call.microversion
-        new = version >= (2, 53)
+        uses_uuid = version >= (2, 53)
         body: dict[str, Any] = {
             "binary": row["binary"],
             "disabled_reason": row["disabled_reason"],
             "host": row["name"],
-            "id": row["service_id"] if new else row["number"],
+            "id": row["service_id"] if uses_uuid else row["number"],
             "state": row["state"],
             "status": "disabled" if row["disabled"] else "enabled",
             "updated_at": format_precise_time(row["heartbeat_us"]),
@@ -157,8 +157,8 @@ class Services:
         if "disabled_reason" in fields and fields.get("status") != "disabled":
             raise bad_request("Specifying 'disabled_reason' when status is 'enabled' is invalid.")
         async with self._database.write() as db:
-            same = table.c.service_id == call.variables["service_id"]
-            row = await rows.fetch_one(db, sa.select(table).where(same))
+            condition = table.c.service_id == call.variables["service_id"]
+            row = await rows.fetch_one(db, sa.select(table).where(condition))
             if row is None:
                 raise Fault(404, f"Service {call.variables['service_id'][:80]} could not be found.")
             columns: Row = {}
@@ -216,8 +216,8 @@ class Services:
                 raise Fault(404, f"Service {service_id[:80]} could not be found.")
             if await servers.list_on_host(db, row["name"]):
                 raise Fault(409, "Unable to delete compute service that is hosting instances.")
-            back = servers.TABLE.c.old_host == row["name"], servers.TABLE.c.deleted_us == 0
-            if await rows.count(db, servers.TABLE, *back):
+            migrating_from = servers.TABLE.c.old_host == row["name"], servers.TABLE.c.deleted_us == 0
+            if await rows.count(db, servers.TABLE, *migrating_from):
                 raise Fault(
                     409, "Unable to delete compute service that has in-progress migrations."
                 )
@@ -233,27 +233,27 @@ class Hypervisors:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, rule = "/os-hypervisors", f"{API}os-hypervisors"
-        single = f"{top}/{{hypervisor_id}}"
+        base_path, rule = "/os-hypervisors", f"{API}os-hypervisors"
+        item_path = f"{base_path}/{{hypervisor_id}}"
         return [
             *with_project_variants(
                 [
-                    Route("GET", top, f"{rule}:list", self.list),
-                    Route("GET", f"{top}/detail", f"{rule}:list-detail", self.detail),
-                    Route("GET", single, f"{rule}:show", self.show),
+                    Route("GET", base_path, f"{rule}:list", self.list),
+                    Route("GET", f"{base_path}/detail", f"{rule}:list-detail", self.detail),
+                    Route("GET", item_path, f"{rule}:show", self.show),
                 ]
             ),
             *with_project_variants(
                 [
-                    Route("GET", f"{top}/statistics", f"{rule}:statistics", self.statistics),
-                    Route("GET", f"{single}/uptime", f"{rule}:uptime", self.uptime),
+                    Route("GET", f"{base_path}/statistics", f"{rule}:statistics", self.statistics),
+                    Route("GET", f"{item_path}/uptime", f"{rule}:uptime", self.uptime),
                 ],
                 until=(2, 87),
             ),
             *with_project_variants(
                 [
-                    Route("GET", f"{single}/search", f"{rule}:search", self.search),
-                    Route("GET", f"{single}/servers", f"{rule}:servers", self.servers),
+                    Route("GET", f"{item_path}/search", f"{rule}:search", self.search),
+                    Route("GET", f"{item_path}/servers", f"{rule}:servers", self.servers),
                 ],
                 until=(2, 52),
             ),
@@ -436,17 +436,17 @@ class LegacyHosts:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single, rule = "/os-hosts", "/os-hosts/{host_name}", f"{API}os-hosts"
+        base_path, item_path, rule = "/os-hosts", "/os-hosts/{host_name}", f"{API}os-hosts"
         power = [
-            Route("GET", f"{single}/{verb}", f"{rule}:{verb}", self.power)
+            Route("GET", f"{item_path}/{verb}", f"{rule}:{verb}", self.power)
             for verb in ("startup", "shutdown", "reboot")
         ]
         power[0] = power[0]._replace(rule=f"{rule}:start")
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:list", self.list),
-                Route("GET", single, f"{rule}:show", self.show),
-                Route("PUT", single, f"{rule}:update", self.update, 200, ObjectSchema({})),
+                Route("GET", base_path, f"{rule}:list", self.list),
+                Route("GET", item_path, f"{rule}:show", self.show),
+                Route("PUT", item_path, f"{rule}:update", self.update, 200, ObjectSchema({})),
                 *power,
             ],
             until=(2, 42),
@@ -533,11 +533,11 @@ class Zones:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, rule = "/os-availability-zone", f"{API}os-availability-zone"
+        base_path, rule = "/os-availability-zone", f"{API}os-availability-zone"
         return with_project_variants(
             [
-                Route("GET", top, f"{rule}:list", self.list),
-                Route("GET", f"{top}/detail", f"{rule}:detail", self.detail),
+                Route("GET", base_path, f"{rule}:list", self.list),
+                Route("GET", f"{base_path}/detail", f"{rule}:detail", self.detail),
             ]
         )
 
@@ -577,7 +577,7 @@ class Zones:
             }
         ]
         for name, host_rows in hosts_by_zone.items():
-            inside = {
+            services_by_host = {
                 row["name"]: {
                     BINARY: self._entry(
                         row["heartbeat_us"],
@@ -588,7 +588,7 @@ class Zones:
                 for row in host_rows
             }
             state = {"available": self._available(host_rows)}
-            rendered.append({"zoneName": name, "zoneState": state, "hosts": inside})
+            rendered.append({"zoneName": name, "zoneState": state, "hosts": services_by_host})
         return {"availabilityZoneInfo": rendered}
 
     def _entry(self, heartbeat_us: int, *, active: bool, up: bool) -> dict[str, Any]:

@@ -96,21 +96,21 @@ class VolumeProxy:
         self._service = service
 
     def routes(self) -> list[Route]:
-        top, pins = "/os-volumes", "/os-snapshots"
-        snapshots = f"{API}:snapshots"
+        volumes_path, snapshots_path = "/os-volumes", "/os-snapshots"
+        snapshot_rule = f"{API}:snapshots"
         return with_project_variants(
             [
-                Route("GET", top, f"{API}:list", self.volumes),
-                Route("GET", f"{top}/detail", f"{API}:detail", self.volumes),
-                Route("POST", top, f"{API}:create", self.create, 200, VOLUME),
-                Route("GET", f"{top}/{{name}}", f"{API}:show", self.volume),
-                Route("DELETE", f"{top}/{{name}}", f"{API}:delete", self.delete, 202),
-                Route("GET", pins, f"{snapshots}:list", self.snapshots),
-                Route("GET", f"{pins}/detail", f"{snapshots}:detail", self.snapshots),
-                Route("POST", pins, f"{snapshots}:create", self.create_snapshot, 200, SNAPSHOT),
-                Route("GET", f"{pins}/{{name}}", f"{snapshots}:show", self.snapshot),
+                Route("GET", volumes_path, f"{API}:list", self.volumes),
+                Route("GET", f"{volumes_path}/detail", f"{API}:detail", self.volumes),
+                Route("POST", volumes_path, f"{API}:create", self.create, 200, VOLUME),
+                Route("GET", f"{volumes_path}/{{name}}", f"{API}:show", self.volume),
+                Route("DELETE", f"{volumes_path}/{{name}}", f"{API}:delete", self.delete, 202),
+                Route("GET", snapshots_path, f"{snapshot_rule}:list", self.snapshots),
+                Route("GET", f"{snapshots_path}/detail", f"{snapshot_rule}:detail", self.snapshots),
+                Route("POST", snapshots_path, f"{snapshot_rule}:create", self.create_snapshot, 200, SNAPSHOT),
+                Route("GET", f"{snapshots_path}/{{name}}", f"{snapshot_rule}:show", self.snapshot),
                 Route(
-                    "DELETE", f"{pins}/{{name}}", f"{snapshots}:delete", self.delete_snapshot, 202
+                    "DELETE", f"{snapshots_path}/{{name}}", f"{snapshot_rule}:delete", self.delete_snapshot, 202
                 ),
             ],
             until=UNTIL,
@@ -169,7 +169,7 @@ class VolumeProxy:
         response_body = await self._forward(call, "GET", "/snapshots/detail")
         return {
             "snapshots": [
-                render_snapshot(one_of) for one_of in self._page(call, response_body["snapshots"])
+                render_snapshot(snapshot) for snapshot in self._page(call, response_body["snapshots"])
             ]
         }
 

@@ -75,22 +75,22 @@ def mappings_of(call: ApiRequest, fields: Row, image: Image | None = None) -> li
     Raises:
         Fault: 400 if a mapping is invalid.
     """
-    old, new = fields.get("block_device_mapping"), fields.get("block_device_mapping_v2")
-    defined = mappings_in(image)
-    if any(mapping.get("boot_index") == 0 for mapping in defined):
+    legacy, v2 = fields.get("block_device_mapping"), fields.get("block_device_mapping_v2")
+    from_image = mappings_in(image)
+    if any(mapping.get("boot_index") == 0 for mapping in from_image):
         # Clients also send a mapping for the image itself. Boot from the image's own mapping
         # instead.
-        new = [
+        v2 = [
             mapping
-            for mapping in new or ()
+            for mapping in v2 or ()
             if mapping.get("source_type") != "image" or mapping.get("boot_index") != 0
         ]
-    if old and new:
+    if legacy and v2:
         raise bad_request(
             "Using different block_device_mapping syntaxes is not allowed in the same request."
         )
     requested: list[Row] = []
-    for entry in old or ():
+    for entry in legacy or ():
         source = "snapshot" if entry.get("snapshot_id") else "volume"
         requested.append(
             {
@@ -103,7 +103,7 @@ def mappings_of(call: ApiRequest, fields: Row, image: Image | None = None) -> li
                 "boot_index": 0 if not requested and not fields.get("imageRef") else -1,
             }
         )
-    for entry in new or ():
+    for entry in v2 or ():
         if call.microversion < (2, 42) and "tag" in entry and call.microversion != (2, 32):
             raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
         if call.microversion < (2, 67) and "volume_type" in entry:
@@ -112,9 +112,9 @@ def mappings_of(call: ApiRequest, fields: Row, image: Image | None = None) -> li
             )
         if not entry.get("no_device"):
             requested.append(entry)
-    named_ones = {device_of(mapping.get("device_name")) for mapping in requested} - {""}
+    requested_devices = {device_of(mapping.get("device_name")) for mapping in requested} - {""}
     return requested + [
-        mapping for mapping in defined if device_of(mapping.get("device_name")) not in named_ones
+        mapping for mapping in from_image if device_of(mapping.get("device_name")) not in requested_devices
     ]
 
 

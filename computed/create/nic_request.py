@@ -73,27 +73,27 @@ async def resolve_nics(
             raise conflict(
                 "Multiple possible networks found, use a Network ID to be more specific."
             )
-        rows_ = [
+        nic_rows = [
             nic_row(service, network.id, network_name=network.name, mtu=network.mtu)
             for network in candidates
         ]
-        if not rows_ and requested == "auto":
+        if not nic_rows and requested == "auto":
             return Nics([], allocate=True)
     else:
-        rows_ = await _requested_nics(db, service, call, requested, project_id)
+        nic_rows = await _requested_nics(db, service, call, requested, project_id)
     group_ids: list[str] = []
-    new_port_rows = [row for row in rows_ if row["owns_port"]]
+    new_port_rows = [row for row in nic_rows if row["owns_port"]]
     if new_port_rows and group_names != ["default"]:
         try:
             group_ids = await service.networks.group_ids(db, call, group_names)
         except (NotFound, Conflict) as error:
             raise bad_request(error.message) from None
-    for position, row in enumerate(rows_):
+    for position, row in enumerate(nic_rows):
         row["position"] = position
         if row["owns_port"]:
-            maker = "" if is_admin(call) else call.identity.user_id
-            row["requested"] = {**row["requested"], "group_ids": group_ids, "user_id": maker}
-    return Nics(rows_)
+            creator_id = "" if is_admin(call) else call.identity.user_id
+            row["requested"] = {**row["requested"], "group_ids": group_ids, "user_id": creator_id}
+    return Nics(nic_rows)
 
 
 async def _requested_nics(

@@ -224,13 +224,13 @@ def root_disk_row(service: Service, image: Image, flavor: Row, room_gb: int = 0)
     Raises:
         Fault: 400 if `min_disk` exceeds the allowed size.
     """
-    least_gb = -(-max(image.virtual_size, image.size, 1) // GIB)
-    if image.min_disk > max(flavor["disk_gb"], least_gb, room_gb):
+    image_gb = -(-max(image.virtual_size, image.size, 1) // GIB)
+    if image.min_disk > max(flavor["disk_gb"], image_gb, room_gb):
         raise bad_request(
             "Flavor's disk is smaller than the minimum size specified in image metadata, "
             f"{image.min_disk} GiB."
         )
-    size_gb = flavor["disk_gb"] or max(least_gb, image.min_disk)
+    size_gb = flavor["disk_gb"] or max(image_gb, image.min_disk)
     return disk_row(
         service,
         "image",
@@ -245,20 +245,20 @@ def root_disk_row(service: Service, image: Image, flavor: Row, room_gb: int = 0)
 
 def flavor_disks(service: Service, flavor: Row, bus: str) -> list[Row]:
     """Return the flavor's ephemeral and swap disks, distinguished by `source_id`."""
-    usual: Row = {"bus": bus, "delete_with_server": True, "hidden": True}
+    common: Row = {"bus": bus, "delete_with_server": True, "hidden": True}
     sizes = {"ephemeral": flavor["ephemeral_gb"], "swap": -(-flavor["swap_mb"] // 1024)}
     formats = {
         "ephemeral": local_disks.filesystem(""),
         "swap": local_disks.filesystem(local_disks.SWAP, flavor["swap_mb"]),
     }
     return [
-        disk_row(service, "blank", name, size_gb=size, filesystem=formats[name], **usual)
+        disk_row(service, "blank", name, size_gb=size, filesystem=formats[name], **common)
         for name, size in sizes.items()
         if size
     ]
 
 
-def default_blank_disks(requested: list[tuple[Row, str]], promised: list[Row]) -> list[Row]:
+def default_blank_disks(requested: list[tuple[Row, str]], flavor_rows: list[Row]) -> list[Row]:
     """Return the flavor's ephemeral and swap disks that the request does not override.
 
     This function is pure.
@@ -266,16 +266,16 @@ def default_blank_disks(requested: list[tuple[Row, str]], promised: list[Row]) -
     Raises:
         Fault: 400 if the request exceeds the flavor's sizes or has several swap disks.
     """
-    left = {row["source_id"]: row for row in promised}
+    remaining = {row["source_id"]: row for row in flavor_rows}
     for kind in {kind for _, kind in requested}:
         size_mb = sum(_usable_mb(row) for row, other in requested if other == kind)
-        if kind not in left or size_mb > _usable_mb(left.pop(kind)):
+        if kind not in remaining or size_mb > _usable_mb(remaining.pop(kind)):
             raise bad_request(
                 f"{kind.capitalize()} disks requested are larger than the instance type allows."
             )
     if sum(kind == "swap" for _, kind in requested) > 1:
         raise bad_request("Block Device Mapping is Invalid: More than one swap drive requested.")
-    return list(left.values())
+    return list(remaining.values())
 
 
 def _usable_mb(disk: Row) -> int:
@@ -313,11 +313,11 @@ async def build_disk_rows(
         for mapping, row in zip(mappings, disks, strict=True)
         if row["hidden"] and row["source"] == "blank"
     ]
-    boots = sorted(row["boot_index"] for row in disks if row["boot_index"] >= 0)
-    if image is not None and 0 not in boots:
+    boot_indexes = sorted(row["boot_index"] for row in disks if row["boot_index"] >= 0)
+    if image is not None and 0 not in boot_indexes:
         disks.insert(0, root_disk_row(service, image, flavor))
-        boots = sorted([0, *boots])
-    if not boots:
+        boot_indexes = sorted([0, *boot_indexes])
+    if not boot_indexes:
         raise bad_request(
             (
                 "Block Device Mapping is Invalid: Boot sequence for the instance and "
@@ -326,7 +326,7 @@ async def build_disk_rows(
             if disks
             else "Invalid imageRef provided."
         )
-    if boots != list(range(len(boots))):
+    if boot_indexes != list(range(len(boot_indexes))):
         raise bad_request("Block Device Mapping is Invalid: Boot sequence is not valid.")
     disks += default_blank_disks(blank, flavor_disks(service, flavor, bus))
     check_buses(properties, disks)
@@ -522,8 +522,8 @@ PASSWORD_CHARS = 12
 
 def generate_password(service: Service) -> str:
     """Return a random password."""
-    drawn = service.env.random_bytes(PASSWORD_CHARS)
-    return "".join(ALPHABET[byte % len(ALPHABET)] for byte in drawn)
+    random_bytes = service.env.random_bytes(PASSWORD_CHARS)
+    return "".join(ALPHABET[byte % len(ALPHABET)] for byte in random_bytes)
 
 
 async def create_queued_image(
@@ -549,8 +549,8 @@ async def create_queued_image(
         for key, value in server["image"].get("properties", {}).items()
         if not key.startswith("cinder_")
     }
-    own_gb = server["flavor"]["disk_gb"] if server["image_id"] else 0
-    notes = {
+    root_gb = server["flavor"]["disk_gb"] if server["image_id"] else 0
+    all_properties = {
         **properties,
         "instance_uuid": server["id"],
         "user_id": server["user_id"],
@@ -563,11 +563,11 @@ async def create_queued_image(
         "disk_format": "raw",
         "container_format": "bare",
         "visibility": "private",
-        "min_disk": max(own_gb, server["image"].get("min_disk", 0)),
+        "min_disk": max(root_gb, server["image"].get("min_disk", 0)),
         "min_ram": server["image"].get("min_ram", 0),
     }
     try:
-        image = await service.images.create(db, call, new_image(notes, attributes), own_gb)
+        image = await service.images.create(db, call, new_image(all_properties, attributes), root_gb)
     except Fault:
         raise
     except Refused as error:

@@ -58,13 +58,13 @@ class CreateRequest(NamedTuple):
 
 def counts_of(fields: Row) -> tuple[int, int]:
     """Return the requested `min_count` and `max_count`, or raise Fault 400."""
-    least = int(fields.get("min_count") or 1)
-    most = int(fields.get("max_count") or least)
-    if least > most:
+    min_count = int(fields.get("min_count") or 1)
+    max_count = int(fields.get("max_count") or min_count)
+    if min_count > max_count:
         raise bad_request("min_count must be <= max_count")
-    if most > SERVER_COUNT_MAX:
+    if max_count > SERVER_COUNT_MAX:
         raise bad_request(f"max_count must be <= {SERVER_COUNT_MAX}")
-    return least, most
+    return min_count, max_count
 
 
 async def zone_of(db: Connection, call: ApiRequest, fields: Row) -> tuple[str, str]:
@@ -102,18 +102,18 @@ async def get_keypair(db: Connection, call: ApiRequest, name: str | None) -> Row
     if name is None:
         return None
     table = flavor_tables.keypair
-    same = (table.c.user_id == call.identity.user_id, table.c.name == name)
-    row = await rows.fetch_one(db, sa.select(table).where(*same))
+    conditions = (table.c.user_id == call.identity.user_id, table.c.name == name)
+    row = await rows.fetch_one(db, sa.select(table).where(*conditions))
     if row is None:
         raise bad_request("Invalid key_name provided.")
     return row
 
 
-async def get_server_group(db: Connection, call: ApiRequest, hints: Row, more: int) -> Row | None:
+async def get_server_group(db: Connection, call: ApiRequest, hints: Row, new_members: int) -> Row | None:
     """Return the server group in the `group` hint, or None if there is no such hint.
 
     Raises:
-        Fault: 400 if the group is unknown, or 403 if `more` new members exceed its quota.
+        Fault: 400 if the group is unknown, or 403 if `new_members` new members exceed its quota.
     """
     group_id = hints.get("group")
     if not group_id:
@@ -124,7 +124,7 @@ async def get_server_group(db: Connection, call: ApiRequest, hints: Row, more: i
     table = servers.TABLE
     count = await rows.count(db, table, table.c.group_id == group_id, table.c.deleted_us == 0)
     limits = await quotas.get_limits(db, row["project_id"])
-    if 0 <= limits["server_group_members"] < count + more:
+    if 0 <= limits["server_group_members"] < count + new_members:
         raise Fault(403, "Quota exceeded, too many servers in group")
     return row
 
@@ -149,7 +149,7 @@ async def _resolve_references(
     db: Connection, service: Service, call: ApiRequest, fields: Row, hints: Row
 ) -> CreateRequest:
     image = None
-    least, most = counts_of(fields)
+    min_count, max_count = counts_of(fields)
     if fields.get("imageRef"):
         image = await create_request.get_image(db, service, call, fields["imageRef"])
     flavor = await create_request.get_flavor(db, call, fields["flavorRef"])
@@ -158,11 +158,11 @@ async def _resolve_references(
         dict.fromkeys(group.get("name", "default") for group in fields.get("security_groups") or ())
     )
     groups = groups or ["default"]
-    origin = await create_request.boot_image_metadata(db, service, call, fields, image)
-    if origin.get("min_ram", 0) > flavor["ram_mb"]:
+    boot_image = await create_request.boot_image_metadata(db, service, call, fields, image)
+    if boot_image.get("min_ram", 0) > flavor["ram_mb"]:
         raise bad_request("Flavor's memory is too small for requested image.")
     disks = await create_request.build_disk_rows(
-        db, service, call, fields, image=image, origin=origin, flavor=flavor
+        db, service, call, fields, image=image, origin=boot_image, flavor=flavor
     )
     if image is not None:
         create_request.check_size(image, flavor, local=disks[0]["hidden"])
@@ -170,12 +170,12 @@ async def _resolve_references(
         raise Fault(403, "Only volume-backed servers are allowed for flavors with zero disk.")
     project_id = call.identity.project_id
     nics = await nic_request.resolve_nics(db, service, call, fields, groups, project_id=project_id)
-    if most > 1 and any(row["source"] == "volume" for row in disks):
+    if max_count > 1 and any(row["source"] == "volume" for row in disks):
         raise bad_request("Cannot attach one or more volumes to multiple instances")
-    if most > 1 and any(row["port_id"] or row["requested"].get("address") for row in nics.rows):
+    if max_count > 1 and any(row["port_id"] or row["requested"].get("address") for row in nics.rows):
         raise bad_request("Unable to launch multiple instances with a single configured port ID.")
     return CreateRequest(
-        fields, flavor, image, origin, disks, nics, groups, zone, host, hints, least, most
+        fields, flavor, image, boot_image, disks, nics, groups, zone, host, hints, min_count, max_count
     )
 
 
@@ -317,21 +317,21 @@ async def _insert_server(
     await rows.insert(db, servers.TABLE, row)
     for table, templates in ((servers.DISKS, resolved.disks), (servers.NICS, resolved.nics.rows)):
         owner_column = {"server_id": row["id"]}
-        fresh = [
+        device_rows = [
             {**create_request.deep_copy(template), "id": service.new_id(), **owner_column}
             for template in templates
         ]
-        await rows.insert_all(db, table, fresh)
+        await rows.insert_all(db, table, device_rows)
     action_id = await servers.record_action_start(
         db, service, call, row["id"], "create", event="compute__do_build_and_run_instance"
     )
     request_spec = await select_host.build_request_spec(db, row, host=resolved.host)
-    verdict = await select_host.select_and_claim(db, service, row, request_spec)
+    selection = await select_host.select_and_claim(db, service, row, request_spec)
     failure, changes = "", Row()
-    if verdict.host is None:
-        failure = verdict.summary()
+    if selection.host is None:
+        failure = selection.summary()
     else:
-        changes = {"host": verdict.host.name, "availability_zone": verdict.host.zone}
+        changes = {"host": selection.host.name, "availability_zone": selection.host.zone}
         # In a multi-create, each server claims its devices later, in its own transaction.
         if resolved.max_count == 1:
             failure = await _claim(db, service, {**row, **changes})
@@ -370,8 +370,8 @@ async def _claim(db: Connection, service: Service, row: Row) -> str:
         async with db.begin_nested():
             await devices.claim(db, service, row)
     except Conflict as error:
-        refuse = bad_request if error.code in {"IpAddressInUse", "PortNotUsableDNS"} else conflict
-        raise refuse(error.message) from None
+        fault_type = bad_request if error.code in {"IpAddressInUse", "PortNotUsableDNS"} else conflict
+        raise fault_type(error.message) from None
     except NotFound as error:
         raise bad_request(error.message) from None
     except Refused as error:

@@ -53,7 +53,7 @@ async def put(
     table = tables.allocation
     if current:
         await rows.delete(db, table, table.c.consumer_id == consumer_id)
-    new = [
+    allocation_rows = [
         {
             "id": service.new_id(),
             "consumer_id": consumer_id,
@@ -66,9 +66,9 @@ async def put(
         for name, used in amounts.items()
         if used
     ]
-    if new:
-        await db.execute(sa.insert(table), new)
-    await _consumer(db, consumer_id, owner, now_us, keep=bool(new))
+    if allocation_rows:
+        await db.execute(sa.insert(table), allocation_rows)
+    await _consumer(db, consumer_id, owner, now_us, keep=bool(allocation_rows))
 
 
 ADD_USED = (
@@ -118,10 +118,10 @@ async def move(db: Connection, service: Service, source: str, target: str, *, ow
 async def recount(db: Connection, provider_id: str, resource_class: str) -> None:
     """Recompute an inventory's `used` total from its allocations."""
     inventory_columns, claimed = tables.inventory.c, tables.allocation.c
-    same = (claimed.provider_id == provider_id, claimed.resource_class == resource_class)
-    used = sa.select(sa.func.coalesce(sa.func.sum(claimed.used), 0)).where(*same).scalar_subquery()
-    its = (
+    allocation_conditions = (claimed.provider_id == provider_id, claimed.resource_class == resource_class)
+    used = sa.select(sa.func.coalesce(sa.func.sum(claimed.used), 0)).where(*allocation_conditions).scalar_subquery()
+    inventory_conditions = (
         inventory_columns.provider_id == provider_id,
         inventory_columns.resource_class == resource_class,
     )
-    await rows.update_where(db, tables.inventory, {"used": used}, *its)
+    await rows.update_where(db, tables.inventory, {"used": used}, *inventory_conditions)

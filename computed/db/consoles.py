@@ -49,26 +49,26 @@ async def output(service: Service, row: Row) -> str:
     return log_bytes.decode("utf-8", "replace")
 
 
-def kind_of(protocol: str, name: str) -> str:
+def kind_of(protocol: str, console_type: str) -> str:
     """Return the internal console kind for a protocol and type, or raise Fault 400."""
-    kind = KINDS.get((protocol, name))
+    kind = KINDS.get((protocol, console_type))
     if kind is None:
-        label = f"{protocol}/{name}"[:80]
+        label = f"{protocol}/{console_type}"[:80]
         raise bad_request(
             f"Unavailable console type {label}."
-            if (protocol, name) in UNSUPPORTED_TYPES
+            if (protocol, console_type) in UNSUPPORTED_TYPES
             else f"Invalid console type {label}"
         )
     return kind
 
 
-async def open_console(service: Service, call: ApiRequest, protocol: str, name: str) -> str:
+async def open_console(service: Service, call: ApiRequest, protocol: str, console_type: str) -> str:
     """Create a token and return a console URL for the server in the path.
 
     Raises:
         Fault: 400 for an unsupported type, 404 for an unknown server, or 409 if it is not active.
     """
-    kind = kind_of(protocol, name)
+    kind = kind_of(protocol, console_type)
     async with service.database.read() as db:
         row = await get_authorized_server(db, call)
         if row["vm_state"] != "active" or not row["host"]:
@@ -85,10 +85,10 @@ async def open_console(service: Service, call: ApiRequest, protocol: str, name: 
     }
     async with service.database.write() as db:
         await rows.insert(db, tables.console, entry)
-    site = call.base.rpartition("/")[0] + PATH
+    base_url = call.base.rpartition("/")[0] + PATH
     if kind == SERIAL:
-        return f"ws{site.removeprefix('http')}/{SERIAL}?token={token}"
-    return f"{site}/vnc_lite.html?path={quote(f'{PATH}/{SCREEN}?token={token}', safe='')}"
+        return f"ws{base_url.removeprefix('http')}/{SERIAL}?token={token}"
+    return f"{base_url}/vnc_lite.html?path={quote(f'{PATH}/{SCREEN}?token={token}', safe='')}"
 
 
 async def get_by_token(service: Service, token: str) -> Row | None:
@@ -98,8 +98,8 @@ async def get_by_token(service: Service, token: str) -> Row | None:
     its server is gone.
     """
     async with service.database.read() as db:
-        name = hashlib.sha256(token.encode()).hexdigest()
-        row = await rows.by_id(db, tables.console, name)
+        token_hash = hashlib.sha256(token.encode()).hexdigest()
+        row = await rows.by_id(db, tables.console, token_hash)
         server = None if row is None else await rows.by_id(db, servers.TABLE, row["server_id"])
     if row is None or row["expires_us"] < service.now_us() or not row["identity"]:
         return None

@@ -44,8 +44,8 @@ async def may_use(db: Connection, row: Row, project_id: str) -> bool:
     """Return True if a project may create servers with a flavor."""
     if row["public"]:
         return True
-    same = (ACCESS.c.flavor_id == row["id"], ACCESS.c.project_id == project_id)
-    return await rows.count(db, ACCESS, *same) > 0
+    conditions = (ACCESS.c.flavor_id == row["id"], ACCESS.c.project_id == project_id)
+    return await rows.count(db, ACCESS, *conditions) > 0
 
 
 def visible_to(project_id: str) -> sa.ColumnElement[bool]:

@@ -145,33 +145,33 @@ async def _upsert_provider(db: Connection, service: Service, row: Row, capacity:
         inventory_row["resource_class"]: inventory_row
         for inventory_row in await rows.filter_by(db, providers.inventory, provider_id=row["id"])
     }
-    for name, stock in inventory_of(capacity).items():
-        if stock.total <= 0:
+    for name, inventory in inventory_of(capacity).items():
+        if inventory.total <= 0:
             continue
-        sizes = {"total": stock.total, "max_unit": stock.max_unit, "updated_us": now_us}
+        sizes = {"total": inventory.total, "max_unit": inventory.max_unit, "updated_us": now_us}
         if name in inventories:
             await rows.update(db, providers.inventory, inventories[name]["id"], sizes)
             continue
-        new = {
+        new_inventory = {
             "id": service.new_id(),
             "provider_id": row["id"],
             "resource_class": name,
-            "reserved": stock.reserved,
+            "reserved": inventory.reserved,
             "min_unit": 1,
             "step_size": 1,
-            "allocation_ratio": stock.ratio,
+            "allocation_ratio": inventory.ratio,
             "used": 0,
             **sizes,
         }
-        await rows.insert(db, providers.inventory, new)
+        await rows.insert(db, providers.inventory, new_inventory)
     traits = providers.provider_trait
-    have = {
+    existing_traits = {
         trait_row["trait"]
         for trait_row in await rows.fetch_all(
             db, sa.select(traits).where(traits.c.provider_id == row["id"])
         )
     }
-    for trait in sorted(set(capacity.traits) - have):
+    for trait in sorted(set(capacity.traits) - existing_traits):
         await rows.insert(db, traits, {"provider_id": row["id"], "trait": trait})
 
 
@@ -211,15 +211,15 @@ async def views(db: Connection, service: Service, request_spec: RequestSpec) -> 
     if request_spec.required or request_spec.forbidden:
         for provider_id, trait in (await db.execute(sa.select(providers.provider_trait))).all():
             traits.setdefault(provider_id, set()).add(trait)
-    kinds: dict[str, str] = {}
+    hypervisor_types: dict[str, str] = {}
     if filters.required_hypervisor(request_spec):
         result = await db.execute(sa.select(TABLE.c.id, TABLE.c.capacity))
-        kinds = {
+        hypervisor_types = {
             name: str(host_capacity.get("hypervisor_type", ""))
             for name, host_capacity in result.all()
         }
     now_us, outages = service.now_us(), service.database.outages
-    none: frozenset[str] = frozenset()
+    no_traits: frozenset[str] = frozenset()
     return [
         HostView(
             host_id,
@@ -235,9 +235,9 @@ async def views(db: Connection, service: Service, request_spec: RequestSpec) -> 
                 if sizes[5] is not None
                 else filters.EMPTY_INVENTORY,
             },
-            frozenset(traits[host_id]) if host_id in traits else none,
+            frozenset(traits[host_id]) if host_id in traits else no_traits,
             tuple(by_host.get(name, ())),
-            kinds.get(host_id, ""),
+            hypervisor_types.get(host_id, ""),
             disabled_reason or "",
         )
         for host_id, name, forced_down, heartbeat_us, disabled, disabled_reason, *sizes in (
@@ -257,15 +257,15 @@ def _host_view_query() -> sa.Select[Any]:
     sizes: list[sa.ColumnElement[Any]] = []
     for name in (filters.VCPU, filters.MEMORY_MB):
         inventory_alias = providers.inventory.alias(f"held_{name.lower()}")
-        same = (inventory_alias.c.provider_id == TABLE.c.id) & (
+        join_condition = (inventory_alias.c.provider_id == TABLE.c.id) & (
             inventory_alias.c.resource_class == name
         )
-        joined = joined.outerjoin(inventory_alias, same)
+        joined = joined.outerjoin(inventory_alias, join_condition)
         columns = ("total", "used", "reserved", "allocation_ratio", "max_unit")
         sizes += [inventory_alias.c[column] for column in columns]
-    of_host = ("id", "name", "forced_down", "heartbeat_us", "disabled", "disabled_reason")
-    chosen = sa.select(*(TABLE.c[column] for column in of_host), *sizes)
-    return chosen.select_from(joined).order_by(TABLE.c.number)
+    host_columns = ("id", "name", "forced_down", "heartbeat_us", "disabled", "disabled_reason")
+    query = sa.select(*(TABLE.c[column] for column in host_columns), *sizes)
+    return query.select_from(joined).order_by(TABLE.c.number)
 
 
 HOST_VIEW_QUERY = _host_view_query()
@@ -286,5 +286,5 @@ async def delete_provider(db: Connection, row: Row) -> None:
     await rows.delete(db, table, table.c.id == row["id"])
     for aggregate in await aggregates(db):
         if row["name"] in aggregate["hosts"]:
-            left = [name for name in aggregate["hosts"] if name != row["name"]]
-            await rows.update(db, AGGREGATES, aggregate["id"], {"hosts": left})
+            remaining = [name for name in aggregate["hosts"] if name != row["name"]]
+            await rows.update(db, AGGREGATES, aggregate["id"], {"hosts": remaining})

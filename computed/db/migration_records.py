@@ -35,12 +35,12 @@ async def add(
     await rows.insert(db, TABLE, row)
 
 
-async def set_status(db: Connection, service: Service, name: str, status: str) -> None:
+async def set_status(db: Connection, service: Service, migration_id: str, status: str) -> None:
     """Set the status of a migration."""
-    await rows.update(db, TABLE, name, {"status": status, "updated_us": service.now_us()})
+    await rows.update(db, TABLE, migration_id, {"status": status, "updated_us": service.now_us()})
 
 
 async def get_unconfirmed(db: Connection, server_id: str) -> Row | None:
     """Return a server's migration that awaits confirmation or revert, if any."""
-    same = (TABLE.c.server_id == server_id, TABLE.c.status == "finished")
-    return await rows.fetch_one(db, sa.select(TABLE).where(*same).order_by(TABLE.c.number.desc()))
+    conditions = (TABLE.c.server_id == server_id, TABLE.c.status == "finished")
+    return await rows.fetch_one(db, sa.select(TABLE).where(*conditions).order_by(TABLE.c.number.desc()))

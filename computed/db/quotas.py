@@ -38,16 +38,16 @@ TABLE, CLASSES = tables.quota, tables.quota_class
 async def defaults(db: Connection, name: str = DEFAULT_CLASS) -> dict[str, int]:
     """Return the limits of a quota class, which apply to projects without their own."""
     class_rows = await rows.filter_in(db, CLASSES, "name", [name])
-    set_ones = {row["resource"]: row["hard_limit"] for row in class_rows}
-    return {key: set_ones.get(key, value) for key, value in (DEFAULTS | OLD).items()}
+    overrides = {row["resource"]: row["hard_limit"] for row in class_rows}
+    return {key: overrides.get(key, value) for key, value in (DEFAULTS | OLD).items()}
 
 
 async def get_limits(db: Connection, project_id: str, user_id: str = "") -> dict[str, int]:
     """Return the effective limits of a project, or of a user within it."""
     limits = await defaults(db)
-    same = (TABLE.c.project_id == project_id, TABLE.c.user_id.in_(["", user_id]))
+    conditions = (TABLE.c.project_id == project_id, TABLE.c.user_id.in_(["", user_id]))
     override_rows = await rows.fetch_all(
-        db, sa.select(TABLE).where(*same).order_by(TABLE.c.user_id)
+        db, sa.select(TABLE).where(*conditions).order_by(TABLE.c.user_id)
     )
     for row in override_rows:
         limits[row["resource"]] = row["hard_limit"]
@@ -82,8 +82,8 @@ def _largest(row: Row, name: str) -> int:
 
     This function is pure.
     """
-    promised = (row["parameters"] or {}).get("flavor")
-    sizes = (row["flavor"], row["old_flavor"], promised)
+    pending_flavor = (row["parameters"] or {}).get("flavor")
+    sizes = (row["flavor"], row["old_flavor"], pending_flavor)
     return max(int(flavor[name]) for flavor in sizes if flavor)
 
 
@@ -103,19 +103,19 @@ async def check(db: Connection, project_id: str, user_id: str, requested: dict[s
     for scope_user_id in ("", user_id) if has_user_quota else ("",):
         limits = await get_limits(db, project_id, scope_user_id)
         used = await get_usage(db, project_id, scope_user_id)
-        over = [
+        exceeded = [
             name
             for name, amount in requested.items()
             if 0 <= limits[name] < used[name] + amount and amount > 0
         ]
-        if over:
-            requested_text = ", ".join(str(requested[name]) for name in over)
-            used_text = ", ".join(str(used[name]) for name in over)
-            most = ", ".join(str(limits[name]) for name in over)
+        if exceeded:
+            requested_text = ", ".join(str(requested[name]) for name in exceeded)
+            used_text = ", ".join(str(used[name]) for name in exceeded)
+            limits_text = ", ".join(str(limits[name]) for name in exceeded)
             raise Fault(
                 403,
-                f"Quota exceeded for {', '.join(over)}: Requested {requested_text}, but "
-                f"already used {used_text} of {most} {', '.join(over)}",
+                f"Quota exceeded for {', '.join(exceeded)}: Requested {requested_text}, but "
+                f"already used {used_text} of {limits_text} {', '.join(exceeded)}",
             )
 
 

@@ -82,8 +82,8 @@ async def change(db: Connection, service: Service, server_id: str, **columns: An
     if not ACCOUNTED.isdisjoint(columns):
         changed(db, "server", server_id)
     changes = {**columns, "updated_us": service.now_us()}
-    update = sa.update(TABLE).where(TABLE.c.id == server_id).values(changes)
-    host = (await db.execute(update.returning(TABLE.c.host))).scalar_one_or_none()
+    statement = sa.update(TABLE).where(TABLE.c.id == server_id).values(changes)
+    host = (await db.execute(statement.returning(TABLE.c.host))).scalar_one_or_none()
     notify_host(db, service, host)
 
 
@@ -107,9 +107,9 @@ def power_request_columns(row: Row, power: str, command: str = "", argument: str
 
 def check(row: Row, action: str) -> None:
     """Raise Fault 409 if the server's state does not allow the action."""
-    refused = action_conflict(action, row["vm_state"], row["task_state"], row["id"])
-    if refused is not None:
-        raise refused
+    fault = action_conflict(action, row["vm_state"], row["task_state"], row["id"])
+    if fault is not None:
+        raise fault
 
 
 def check_unlocked(call: ApiRequest, row: Row) -> None:
@@ -239,14 +239,14 @@ async def add_job(
 
 
 async def add_followup_job(
-    db: Connection, service: Service, before: Row, kind: str, **parameters: Any
+    db: Connection, service: Service, parent_job: Row, kind: str, **parameters: Any
 ) -> None:
-    """Add a job with the same server and requester as the job row `before`."""
-    requester = Requester(before["project_id"], before["user_id"], before["request_id"])
-    name = before["subject_id"]
+    """Add a job with the same server and requester as the job row `parent_job`."""
+    requester = Requester(parent_job["project_id"], parent_job["user_id"], parent_job["request_id"])
+    server_id = parent_job["subject_id"]
     await JOBS.add(
         db,
-        Job(service.new_id(), kind, name, requester, service.now_us(), 3600, 0, parameters),
+        Job(service.new_id(), kind, server_id, requester, service.now_us(), 3600, 0, parameters),
     )
 
 
@@ -264,7 +264,7 @@ async def begin(
     service: Service,
     call: RequestContext,
     row: Row,
-    doing: ActionStart,
+    action: ActionStart,
     columns: Row | None = None,
     **parameters: Any,
 ) -> None:
@@ -275,17 +275,17 @@ async def begin(
     The job may wait for a guest shutdown. If the image allows a longer shutdown than the default,
     the extra time is added to the deadline.
     """
-    event = f"compute_{doing.action.replace('-', '_')}"
-    action_id = await record_action_start(db, service, call, row["id"], doing.action, event=event)
-    await change(db, service, row["id"], task_state=doing.task, **(columns or {}))
-    parameters |= {"action_id": action_id, "task": doing.task, "was": row["vm_state"]}
-    deadline_s = doing.deadline_s + max(0, image_properties.stop_s(row) - image_properties.STOP_S)
-    await add_job(db, service, call, doing.work, row["id"], deadline_s=deadline_s, **parameters)
+    event = f"compute_{action.action.replace('-', '_')}"
+    action_id = await record_action_start(db, service, call, row["id"], action.action, event=event)
+    await change(db, service, row["id"], task_state=action.task, **(columns or {}))
+    parameters |= {"action_id": action_id, "task": action.task, "was": row["vm_state"]}
+    deadline_s = action.deadline_s + max(0, image_properties.stop_s(row) - image_properties.STOP_S)
+    await add_job(db, service, call, action.work, row["id"], deadline_s=deadline_s, **parameters)
 
 
-async def list_on_host(db: Connection, name: str) -> list[Row]:
+async def list_on_host(db: Connection, host: str) -> list[Row]:
     """Return the undeleted servers on a host."""
-    query = sa.select(TABLE).where(TABLE.c.host == name, TABLE.c.deleted_us == 0)
+    query = sa.select(TABLE).where(TABLE.c.host == host, TABLE.c.deleted_us == 0)
     return await rows.fetch_all(db, query.order_by(TABLE.c.number))
 
 

@@ -27,8 +27,8 @@ async def store(db: Connection, service: Service, server: Row, **passwords: str)
         return
     stored = dict(server.get("drive_secrets") or {})
     for name, value in {**passwords, "seed": service.env.random_bytes(32).hex()}.items():
-        sealed = service.vault.encrypt(_vault_name(server, name), value)
-        stored[name] = base64.b64encode(sealed).decode()
+        ciphertext = service.vault.encrypt(_vault_name(server, name), value)
+        stored[name] = base64.b64encode(ciphertext).decode()
     await servers.change(db, service, server["id"], drive_secrets=stored)
 
 

@@ -114,8 +114,8 @@ def machine(properties: Mapping[str, Any]) -> str:
 
 def too_many_ide(properties: Mapping[str, Any], buses: Iterable[str]) -> bool:
     """Return True if `buses` has more IDE disks than the machine type supports."""
-    most = 0 if machine(properties) == Q35 else IDE_MAX
-    return sum(bus == "ide" for bus in buses) > most
+    limit = 0 if machine(properties) == Q35 else IDE_MAX
+    return sum(bus == "ide" for bus in buses) > limit
 
 
 def has_agent(server: Row) -> bool:
@@ -139,5 +139,5 @@ def stop_s(server: Row) -> int:
 def administrator(server: Row) -> str:
     """Return the name of the guest account whose password `changePassword` sets."""
     properties = server["image"].get("properties", {})
-    usual = "Administrator" if properties.get("os_type") == "windows" else "root"
-    return str(properties.get("os_admin_user") or usual)
+    default = "Administrator" if properties.get("os_type") == "windows" else "root"
+    return str(properties.get("os_admin_user") or default)

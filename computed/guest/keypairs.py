@@ -48,7 +48,7 @@ def fingerprint_of(public: str) -> str:
     except (IndexError, binascii.Error, ValueError, UnsupportedAlgorithm):
         raise bad_request("Keypair data is invalid: failed to generate fingerprint") from None
     digest = hashlib.md5(blob, usedforsecurity=False).hexdigest()
-    return ":".join(digest[at : at + 2] for at in range(0, len(digest), 2))
+    return ":".join(digest[offset : offset + 2] for offset in range(0, len(digest), 2))
 
 
 def fingerprint_of_certificate(public: str) -> str:
@@ -73,10 +73,10 @@ def generate_certificate(user_id: str, now: datetime) -> Pair:
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, user_id)])
     principal = f"{user_id}@localhost".encode()
     length = len(principal)  # In DER, a length above 127 is preceded by its size in bytes.
-    head = bytes(
+    der_header = bytes(
         [UTF8_STRING, length] if length < 128 else [UTF8_STRING, 0x82, *divmod(length, 256)]
     )
-    other = x509.OtherName(PRINCIPAL_NAME, head + principal)
+    other = x509.OtherName(PRINCIPAL_NAME, der_header + principal)
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
@@ -89,11 +89,11 @@ def generate_certificate(user_id: str, now: datetime) -> Pair:
         .add_extension(x509.SubjectAlternativeName([other]), critical=False)
         .sign(key, hashes.SHA256())
     )
-    store = pkcs12.serialize_key_and_certificates(
+    pkcs12_data = pkcs12.serialize_key_and_certificates(
         None, key, certificate, None, serialization.NoEncryption()
     )
     public = certificate.public_bytes(serialization.Encoding.PEM).decode()
-    return Pair(public, base64.b64encode(store).decode())
+    return Pair(public, base64.b64encode(pkcs12_data).decode())
 
 
 def generate(comment: str = "Generated-by-Nova") -> Pair:

@@ -92,9 +92,9 @@ def _in_version(entries: Mapping[str, Any], version: str, since: Mapping[str, st
     return {name: value for name, value in entries.items() if since.get(name, "") <= version}
 
 
-def meta_data(facts: MetadataInputs, version: str, seed: bytes) -> dict[str, Any]:
+def meta_data(inputs: MetadataInputs, version: str, seed: bytes) -> dict[str, Any]:
     """Return `meta_data.json` of a version. `seed` is SEED_BYTES of entropy for the guest."""
-    server = facts.server
+    server = inputs.server
     body: dict[str, Any] = {
         "uuid": server["id"],
         "name": server["name"],
@@ -104,7 +104,7 @@ def meta_data(facts: MetadataInputs, version: str, seed: bytes) -> dict[str, Any
         "project_id": server["project_id"],
         "devices": [
             _in_version(device, version, OPENSTACK_SINCE)
-            for device in devices(facts.disks, facts.nics)
+            for device in devices(inputs.disks, inputs.nics)
         ],
         "dedicated_cpus": [],
         "random_seed": base64.b64encode(seed).decode(),
@@ -118,8 +118,8 @@ def meta_data(facts: MetadataInputs, version: str, seed: bytes) -> dict[str, Any
         body["keys"] = [{"name": name, "type": kind, "data": key}]
     if server["files"]:
         body["files"] = [
-            {"path": path, "content_path": f"/content/{at:04}"}
-            for at, path in enumerate(server["files"])
+            {"path": path, "content_path": f"/content/{index:04}"}
+            for index, path in enumerate(server["files"])
         ]
     return _in_version(body, version, OPENSTACK_SINCE)
 
@@ -152,14 +152,14 @@ def devices(disks: list[Row], nics: list[Row]) -> list[dict[str, Any]]:
     ]
 
 
-def network_data(facts: MetadataInputs) -> dict[str, Any]:
+def network_data(inputs: MetadataInputs) -> dict[str, Any]:
     """Return `network_data.json`: the links, and how each address is configured.
 
     An address is either obtained automatically or set statically.
     """
     links, networks = list[Row](), list[Row]()
     services: dict[str, None] = {}
-    for row in facts.nics:
+    for row in inputs.nics:
         if not row["port_id"] or not row["mac"]:  # An interface loses its MAC when it detaches.
             continue
         link = f"tap{row['port_id'][:11]}"
@@ -172,9 +172,9 @@ def network_data(facts: MetadataInputs) -> dict[str, Any]:
                 "ethernet_mac_address": row["mac"],
             }
         )
-        for address, subnet in facts.addresses.get(row["port_id"], ()):
-            about = {"id": f"network{len(networks)}", "link": link, "network_id": row["network_id"]}
-            networks.append(about | addressing(address, subnet))
+        for address, subnet in inputs.addresses.get(row["port_id"], ()):
+            common = {"id": f"network{len(networks)}", "link": link, "network_id": row["network_id"]}
+            networks.append(common | addressing(address, subnet))
             services |= dict.fromkeys(subnet.nameservers)
     if not links:
         return {}
@@ -194,8 +194,8 @@ def addressing(address: str, subnet: Subnet) -> Row:
     # IPv6 without a mode has no DHCP or router advertisements.
     elif subnet.dhcp and subnet.ip_version == 4:
         return {"type": f"{kind}_dhcp"}
-    anywhere = "0.0.0.0/0" if subnet.ip_version == 4 else "::/0"
-    routes = [(anywhere, subnet.gateway)] if subnet.gateway else []
+    default_route = "0.0.0.0/0" if subnet.ip_version == 4 else "::/0"
+    routes = [(default_route, subnet.gateway)] if subnet.gateway else []
     routes += [(host_route.destination, host_route.nexthop) for host_route in subnet.routes]
     return {
         "type": kind,
@@ -217,16 +217,16 @@ def route(destination: str, gateway: str) -> Row:
 
 
 def openstack_files(
-    facts: MetadataInputs, version: str, seed: bytes, **extra: str
+    inputs: MetadataInputs, version: str, seed: bytes, **extra: str
 ) -> dict[str, bytes]:
     """Return the files in `openstack/VERSION/` by name. `extra` adds to `meta_data.json`."""
     files = {
-        "meta_data.json": msgspec.json.encode(meta_data(facts, version, seed) | extra),
+        "meta_data.json": msgspec.json.encode(meta_data(inputs, version, seed) | extra),
         "vendor_data.json": b"{}",
-        "network_data.json": msgspec.json.encode(network_data(facts)),
+        "network_data.json": msgspec.json.encode(network_data(inputs)),
         "vendor_data2.json": b'{"static":{}}',
     }
-    if (user_data := user_data_of(facts.server)) is not None:
+    if (user_data := user_data_of(inputs.server)) is not None:
         files["user_data"] = user_data
     return _in_version(files, version, OPENSTACK_SINCE)
 
@@ -243,9 +243,9 @@ def block_device_mapping(server: Row, disks: list[Row]) -> dict[str, str]:
     return {"ami": root, "root": f"/dev/{root}", **paths}
 
 
-def ec2_tree(facts: MetadataInputs, version: str) -> dict[str, Any]:
+def ec2_tree(inputs: MetadataInputs, version: str) -> dict[str, Any]:
     """Return EC2's `meta-data/` of a version, as nested dictionaries."""
-    server, nics = facts.server, facts.nics
+    server, nics = inputs.server, inputs.nics
     local, public = "", ""
     for row in nics:
         for address in row["addresses"]:
@@ -256,7 +256,7 @@ def ec2_tree(facts: MetadataInputs, version: str) -> dict[str, Any]:
         "ami-id": f"ami-{server['image_id'][:8]:0>8}",
         "ami-launch-index": server["launch_index"],
         "ami-manifest-path": "FIXME",
-        "block-device-mapping": block_device_mapping(server, facts.disks),
+        "block-device-mapping": block_device_mapping(server, inputs.disks),
         "hostname": server["hostname"],
         "instance-action": "none",
         "instance-id": f"i-{server['number']:08x}",
@@ -300,16 +300,16 @@ def ec2_entry(tree: dict[str, Any], segments: list[str]) -> bytes | None:
     return listing(node).encode() if isinstance(node, dict) else str(node).encode()
 
 
-def render_path(path: str, facts: MetadataInputs, seed: bytes) -> bytes | None:
+def render_path(path: str, inputs: MetadataInputs, seed: bytes) -> bytes | None:
     """Return the metadata service's response to a path, or None for 404."""
     segments = [segment for segment in path.split("/") if segment]
     if segments[:1] == ["openstack"]:
-        return _openstack(segments[1:], facts, seed)
-    return _ec2(segments[1:] if segments[:1] == ["ec2"] else segments, facts)
+        return _openstack(segments[1:], inputs, seed)
+    return _ec2(segments[1:] if segments[:1] == ["ec2"] else segments, inputs)
 
 
-def _ec2(segments: list[str], facts: MetadataInputs) -> bytes | None:
-    server = facts.server
+def _ec2(segments: list[str], inputs: MetadataInputs) -> bytes | None:
+    server = inputs.server
     if not segments:
         return "\n".join(EC2_VERSIONS).encode()
     if segments[0] not in EC2_VERSIONS:
@@ -319,33 +319,33 @@ def _ec2(segments: list[str], facts: MetadataInputs) -> bytes | None:
     if segments[1] == "user-data" and len(segments) == 2:
         return user_data_of(server)
     if segments[1] == "meta-data":
-        return ec2_entry(ec2_tree(facts, segments[0]), segments[2:])
+        return ec2_entry(ec2_tree(inputs, segments[0]), segments[2:])
     return None
 
 
-def _openstack(segments: list[str], facts: MetadataInputs, seed: bytes) -> bytes | None:
-    server = facts.server
+def _openstack(segments: list[str], inputs: MetadataInputs, seed: bytes) -> bytes | None:
+    server = inputs.server
     if not segments:
         return "\n".join(OPENSTACK_VERSIONS).encode()
     if segments[0] == "content" and len(segments) == 2:
         contents = list(server["files"].values())
-        at = int(segments[1]) if segments[1].isdecimal() and len(segments[1]) < 6 else -1
-        return base64.b64decode(contents[at]) if 0 <= at < len(contents) else None
+        index = int(segments[1]) if segments[1].isdecimal() and len(segments[1]) < 6 else -1
+        return base64.b64decode(contents[index]) if 0 <= index < len(contents) else None
     version = segments[0]
     if version not in OPENSTACK_VERSIONS:
         return None
-    files = openstack_files(facts, version, seed)
+    files = openstack_files(inputs, version, seed)
     if len(segments) == 1:  # `password` has routes of its own, because guests also write it.
         return "\n".join(_in_version(files | {"password": b""}, version, OPENSTACK_SINCE)).encode()
     return files.get(segments[1]) if len(segments) == 2 else None
 
 
-def drive_files(facts: MetadataInputs) -> dict[str, bytes]:
+def drive_files(inputs: MetadataInputs) -> dict[str, bytes]:
     """Return all files of a config drive by path, those of the newest version first.
 
     The server's `drive_secrets` must be decrypted.
     """
-    server = facts.server
+    server = inputs.server
     secrets = server["drive_secrets"] or {}  # Servers from older releases have none.
     # The contents must not change between calls: they are part of the host's desired state.
     seed = hashlib.shake_256((secrets.get("seed") or server["id"]).encode()).digest(SEED_BYTES)
@@ -354,12 +354,12 @@ def drive_files(facts: MetadataInputs) -> dict[str, bytes]:
     files = {
         f"openstack/{version}/{name}": data
         for version in reversed(OPENSTACK_VERSIONS)
-        for name, data in openstack_files(facts, version, seed, **extra).items()
+        for name, data in openstack_files(inputs, version, seed, **extra).items()
     }
     for index, content in enumerate(server["files"].values()):
         files[f"openstack/content/{index:04}"] = base64.b64decode(content)
     for version in DRIVE_EC2_VERSIONS:
-        tree = ec2_tree(facts, version)
+        tree = ec2_tree(inputs, version)
         if server["key_data"]:
             tree["public-keys"] = {"0": {"openssh-key": server["key_data"]}}
         files[f"ec2/{version}/meta-data.json"] = msgspec.json.encode(tree)

@@ -89,8 +89,8 @@ class HostDaemons:
         """Open a link for a single request, since requests are rare and hosts change."""
         member = None if self._trust is None else self._trust.roster().member(host)
         if member is None or host == self._node:
-            near = self._installation.host_socket(host)
-            return ServiceLink(self._env, near, self._key, host=host)
+            socket_path = self._installation.host_socket(host)
+            return ServiceLink(self._env, socket_path, self._key, host=host)
         return ServiceLink(self._env, member.address, self._key, trust=self._trust, host=host)
 
     async def _request(
@@ -141,13 +141,13 @@ class HostDaemons:
             reply = await link.call(
                 "POST", f"/{kind}/{quote(server_id, safe='')}", timeout_s=REQUEST_TIMEOUT_S
             )
-            line = ConsoleConnection(link, str(check(reply, "console")["line"]))
+            connection = ConsoleConnection(link, str(check(reply, "console")["line"]))
             try:
-                yield line
+                yield connection
             finally:
                 # If this fails, the agent closes the console automatically.
                 with contextlib.suppress(Unavailable):
-                    await link.call("DELETE", line.path, timeout_s=REQUEST_TIMEOUT_S)
+                    await link.call("DELETE", connection.path, timeout_s=REQUEST_TIMEOUT_S)
         finally:
             link.close()
 

@@ -66,9 +66,9 @@ def disks_of(server: Row, disks: list[Row]) -> tuple[Disk, ...]:
     if rescue_id is None:
         usable = [row for row in usable if row["source"] != "rescue"]
         return tuple(disk_of(row, row["boot_index"]) for row in usable)
-    first = [row for row in usable if row["id"] == rescue_id]
+    rescue_disks = [row for row in usable if row["id"] == rescue_id]
     others = [row for row in usable if row["id"] != rescue_id]
-    return (*(disk_of(row, 0) for row in first), *(disk_of(row, -1) for row in others))
+    return (*(disk_of(row, 0) for row in rescue_disks), *(disk_of(row, -1) for row in others))
 
 
 def interface_of(row: Row, model: str) -> Interface:
@@ -77,12 +77,12 @@ def interface_of(row: Row, model: str) -> Interface:
     return Interface(row["port_id"], row["mac"], tap, row["mtu"], model, row["tag"] or "")
 
 
-def domain_of(facts: MetadataInputs) -> Domain:
+def domain_of(inputs: MetadataInputs) -> Domain:
     """Return the virtual machine definition of a server."""
-    server, disks, nics, _ = facts
+    server, disks, nics, _ = inputs
     flavor, properties = server["flavor"], server["image"].get("properties", {})
     model = image_properties.interface_model(properties)
-    drive, copies = _deduplicate(metadata.drive_files(facts) if server["config_drive"] else {})
+    drive, copies = _deduplicate(metadata.drive_files(inputs) if server["config_drive"] else {})
     return Domain(
         server_id=server["id"],
         name=f"instance-{server['number']:08x}",
@@ -117,36 +117,36 @@ def _deduplicate(files: Mapping[str, bytes]) -> tuple[dict[str, str], dict[str, 
     return {path: base64.b64encode(data).decode() for data, path in originals.items()}, copies
 
 
-def lacks_root(facts: MetadataInputs) -> bool:
+def lacks_root(inputs: MetadataInputs) -> bool:
     """Return True if the server's boot disk is not connected yet.
 
     This happens when an action fails before it connects the disk.
     """
-    roots = [disk for disk in facts.disks if disk["boot_index"] == 0]
+    roots = [disk for disk in inputs.disks if disk["boot_index"] == 0]
     return (
-        not facts.server["rescue"] and bool(roots) and not any(root["connection"] for root in roots)
+        not inputs.server["rescue"] and bool(roots) and not any(root["connection"] for root in roots)
     )
 
 
-def desired_server(facts: MetadataInputs) -> DesiredServer:
+def desired_server(inputs: MetadataInputs) -> DesiredServer:
     """Return the desired state of one server on its host."""
-    server = facts.server
+    server = inputs.server
     if not server["present"]:
         return DesiredServer(server["id"], None, ABSENT)
     # Keep the guest stopped, because it would not retry after finding no boot disk.
-    if lacks_root(facts):
-        return DesiredServer(server["id"], domain_of(facts), STOPPED, stop_s=0)
+    if lacks_root(inputs):
+        return DesiredServer(server["id"], domain_of(inputs), STOPPED, stop_s=0)
     commands = tuple(
         Command(command["id"], command["kind"], command.get("argument", ""))
         for command in server["commands"]
     )
-    hard = server["vm_state"] in {"rescued", "error"} or server["task_state"] == "rescuing"
+    force_off = server["vm_state"] in {"rescued", "error"} or server["task_state"] == "rescuing"
     return DesiredServer(
         server["id"],
-        domain_of(facts),
+        domain_of(inputs),
         server["power"],
         commands,
-        stop_s=0 if hard else image_properties.stop_s(server),
+        stop_s=0 if force_off else image_properties.stop_s(server),
     )
 
 
@@ -166,45 +166,45 @@ async def load_for_host(db: Connection, service: Service, host: str) -> DesiredH
         for row in await servers.get_nics(db, *ids):
             nics.setdefault(row["server_id"], []).append(row)
     # Only config drives need subnets here; other guests query the metadata service.
-    drives = [nic for row in server_rows if row["config_drive"] for nic in nics.get(row["id"], ())]
-    addresses = await devices.get_addresses(db, service, drives) if drives else {}
+    config_drive_nics = [nic for row in server_rows if row["config_drive"] for nic in nics.get(row["id"], ())]
+    addresses = await devices.get_addresses(db, service, config_drive_nics) if config_drive_nics else {}
     sent = await sent_state.load_for_host(db, host)
     desired: list[DesiredServer] = []
     for row in server_rows:
         row["drive_secrets"] = drive_secrets.decrypt(service, row)
-        facts = MetadataInputs(row, disks.get(row["id"], []), nics.get(row["id"], []), addresses)
+        inputs = MetadataInputs(row, disks.get(row["id"], []), nics.get(row["id"], []), addresses)
         try:
-            desired.append(desired_server(facts))
+            desired.append(desired_server(inputs))
         except Exception:
             log.exception("the desired state for host %s omits server %s", host, row["id"])
             sent.pop(row["id"], None)  # Otherwise the server would be removed.
-    told_of = sent_state.with_removals(desired, sent)
-    version = hashlib.sha256(msgspec.json.encode(told_of)).hexdigest()[:32]
-    done = {row["id"]: row["observed_command"] for row in server_rows}
+    server_states = sent_state.with_removals(desired, sent)
+    version = hashlib.sha256(msgspec.json.encode(server_states)).hexdigest()[:32]
+    completed = {row["id"]: row["observed_command"] for row in server_rows}
     return DesiredHostState(
         version,
         host,
-        tuple(without_completed_commands(server_state, done) for server_state in told_of),
+        tuple(without_completed_commands(server_state, completed) for server_state in server_states),
     )
 
 
-def without_completed_commands(desired: DesiredServer, done: Mapping[str, int]) -> DesiredServer:
+def without_completed_commands(desired: DesiredServer, completed: Mapping[str, int]) -> DesiredServer:
     """Return a server's desired state without its completed commands.
 
     A host that has lost its command log would otherwise repeat them.
     """
-    left = tuple(
-        command for command in desired.commands if command.id > done.get(desired.server_id, 0)
+    pending = tuple(
+        command for command in desired.commands if command.id > completed.get(desired.server_id, 0)
     )
-    return desired if left == desired.commands else msgspec.structs.replace(desired, commands=left)
+    return desired if pending == desired.commands else msgspec.structs.replace(desired, commands=pending)
 
 
 async def prepare_to_send(service: Service, host: str) -> DesiredHostState:
     """Return a host's desired state, first recording any new items as sent."""
     async with service.database.read() as db:
         desired = await load_for_host(db, service, host)
-        news = await sent_state.is_new(db, desired)
-    if news:
+        has_unsent = await sent_state.is_new(db, desired)
+    if has_unsent:
         async with service.database.write() as db:
             await sent_state.record_sent(db, service, desired)
     return desired

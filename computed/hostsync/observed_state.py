@@ -60,9 +60,9 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
             await rows.update(db, servers.TABLE, row["id"], columns)
             after_commit(db, f"server {row['id']}", partial(service.reported.wake, row["id"]))
             row.update(columns)
-        after = guest_shutdown_columns(row)
-        if after:
-            await servers.change(db, service, row["id"], **after)
+        shutdown_columns = guest_shutdown_columns(row)
+        if shutdown_columns:
+            await servers.change(db, service, row["id"], **shutdown_columns)
     await devices.record_attached(
         db, service, host, {name for server_state in report.servers for name in server_state.disks}
     )

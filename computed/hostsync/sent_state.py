@@ -38,7 +38,7 @@ def with_removals(desired: Sequence[DesiredServer], sent: SentState) -> tuple[De
     ]
     return (
         *retained,
-        *(DesiredServer(name, None, ABSENT) for name in sorted(sent.keys() - desired_ids)),
+        *(DesiredServer(server_id, None, ABSENT) for server_id in sorted(sent.keys() - desired_ids)),
     )
 
 
@@ -63,8 +63,8 @@ async def record_sent(db: Connection, service: Service, desired: DesiredHostStat
         devices = sorted(server.devices | sent.get(server.server_id, set()))
         key = {"host": desired.host, "server_id": server.server_id}
         if server.server_id in sent:
-            same = (TABLE.c.host == desired.host, TABLE.c.server_id == server.server_id)
-            await rows.update_where(db, TABLE, {"devices": devices}, *same)
+            conditions = (TABLE.c.host == desired.host, TABLE.c.server_id == server.server_id)
+            await rows.update_where(db, TABLE, {"devices": devices}, *conditions)
         else:
             await rows.insert(db, TABLE, {"id": service.new_id(), **key, "devices": devices})
     # Clear the version of the host's last idle report, so that the next one is processed.
@@ -83,15 +83,15 @@ async def purge_removed(db: Connection, desired: DesiredHostState, report: HostR
         if observed.power != ABSENT
     }
     for row in await rows.filter_by(db, TABLE, host=desired.host):
-        name, devices = row["server_id"], set(row["devices"])
-        desired_server = desired_by_id.get(name)
-        if name not in present_devices and (
+        server_id, devices = row["server_id"], set(row["devices"])
+        desired_server = desired_by_id.get(server_id)
+        if server_id not in present_devices and (
             desired_server is None or desired_server.domain is None
         ):
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
             continue
         remaining = devices & (
-            present_devices.get(name, set()) | (desired_server.devices if desired_server else set())
+            present_devices.get(server_id, set()) | (desired_server.devices if desired_server else set())
         )
         if remaining != devices:
             await rows.update(db, TABLE, row["id"], {"devices": sorted(remaining)})

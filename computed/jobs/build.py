@@ -18,9 +18,9 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 
-async def build(service: Service, work: Row) -> Finish:
+async def build(service: Service, job_row: Row) -> Finish:
     """Build a scheduled server and wait until its guest is running."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     assert row["host"], "a server is placed before it is built"
     if not row["present"]:
@@ -60,9 +60,9 @@ async def claim_late(job: ServerJob) -> None:
             await devices.claim(db, job.service, await servers.get(db, job.server_id))
 
 
-async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR and add a job that releases its host and resources."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None or row["deleted_us"] or row["task_state"] == "deleting":
         return
@@ -77,30 +77,30 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
         power=STOPPED,
         commands=[],
     )
-    await servers.add_followup_job(db, service, work, "server.scrub")
+    await servers.add_followup_job(db, service, job_row, "server.scrub")
 
 
-async def clean_up_failed_build(service: Service, work: Row) -> Finish:
+async def clean_up_failed_build(service: Service, job_row: Row) -> Finish:
     """Release the volumes, ports and host claims of a server whose build failed."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     if not servers.is_built(row):
         await job.until_gone()
         await devices.close_disks(job)
 
     async def finish(db: Connection) -> None:
-        now = await rows.by_id(db, servers.TABLE, job.server_id)
-        if now is not None and not servers.is_built(now):
-            await devices.release_all(db, service, now, at_end=False)
+        current = await rows.by_id(db, servers.TABLE, job.server_id)
+        if current is not None and not servers.is_built(current):
+            await devices.release_all(db, service, current, at_end=False)
             await claims.release(db, service, job.server_id)
             await servers.change(db, service, job.server_id, host=None)
 
     return finish
 
 
-async def delete(service: Service, work: Row) -> Finish:
+async def delete(service: Service, job_row: Row) -> Finish:
     """Remove a server from its host and release all its resources."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.until_gone()
     await devices.close_disks(job)
 
@@ -118,8 +118,8 @@ async def finish_delete(db: Connection, service: Service, row: Row, action_id: s
         await service.images.delete(db, row["hints"]["shelved_image"])
     await rows.delete(db, servers.FIRMWARE, servers.FIRMWARE.c.id == row["id"])
     await claims.release(db, service, row["id"])
-    for moved in await rows.filter_by(db, tables.migration, server_id=row["id"]):
-        await claims.release(db, service, moved["id"])
+    for migration in await rows.filter_by(db, tables.migration, server_id=row["id"]):
+        await claims.release(db, service, migration["id"])
     await servers.record_action_finish(db, service, action_id, host=row["host"])
     await servers.change(
         db,
@@ -139,9 +139,9 @@ async def finish_delete(db: Connection, service: Service, row: Row, action_id: s
     )
 
 
-async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR, from which the delete can be retried."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     await servers.record_action_finish(
         db, service, job.parameters.get("action_id", ""), host=None, error=reason
     )

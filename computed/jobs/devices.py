@@ -167,7 +167,7 @@ async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
     await _replace_small_swap(job, flavor)
     disks, properties = await job.disks(), (await job.server())["image"].get("properties", {})
     bus = image_properties.disk_bus(properties)
-    promised = {
+    flavor_disks_by_name = {
         disk["source_id"]: disk for disk in create_request.flavor_disks(job.service, flavor, bus)
     }
     for disk in disks:
@@ -175,10 +175,10 @@ async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
             continue
         size_gb = flavor["disk_gb"] if disk["boot_index"] == 0 else 0
         if disk["source"] == "blank":
-            size_gb = promised.pop(disk["source_id"], disk)["size_gb"]
+            size_gb = flavor_disks_by_name.pop(disk["source_id"], disk)["size_gb"]
             # The disk was requested in place of the flavor's disks, or predates named disks.
             if not disk["source_id"]:
-                promised.clear()
+                flavor_disks_by_name.clear()
         if disk["size_gb"] < size_gb:
             async with job.writing() as db:
                 service_context = job.service.context()
@@ -186,9 +186,9 @@ async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
             if (await wait_for_volume(job, disk["volume_id"])).size_gb < size_gb:
                 raise Refused("NotExtended", f"volume {disk['volume_id']} could not be enlarged")
     used_devices = {disk["device"] for disk in disks}
-    local_disks.assign_labels([*disks, *promised.values()], properties)
+    local_disks.assign_labels([*disks, *flavor_disks_by_name.values()], properties)
     async with job.writing() as db:
-        for disk in promised.values():
+        for disk in flavor_disks_by_name.values():
             disk |= {
                 "server_id": job.server_id,
                 "device": create_request.free_device(used_devices, bus),
@@ -215,23 +215,23 @@ async def _replace_small_swap(job: ServerJob, flavor: Row) -> None:
             await rows.insert(db, servers.DISKS, larger)
 
 
-async def connect_disks(job: ServerJob, host: str, then: TransactionCallback | None = None) -> None:
+async def connect_disks(job: ServerJob, host: str, callback: TransactionCallback | None = None) -> None:
     """Connect all of a server's disks to a host.
 
-    The callback `then` runs in the transaction that records the connections.
+    The callback `callback` runs in the transaction that records the connections.
     """
     exports = []
     for disk in await job.remaining_disks():
         if disk["source"] != "replaced" and needs_export(disk):
             ready_disk = await ensure_volume(job, disk)
             name = device_name(ready_disk)
-            opened = await job.service.volumes.open_export(ready_disk["attachment_id"], host, name)
-            exports.append((ready_disk, opened))
+            export = await job.service.volumes.open_export(ready_disk["attachment_id"], host, name)
+            exports.append((ready_disk, export))
     async with job.writing() as db:
-        for disk, opened in exports:
-            await _store_connection(db, job, disk, host, opened)
-        if then is not None:
-            await then(db)
+        for disk, export in exports:
+            await _store_connection(db, job, disk, host, export)
+        if callback is not None:
+            await callback(db)
 
 
 def needs_export(disk: Row) -> bool:
@@ -245,32 +245,32 @@ def device_name(disk: Row) -> str:
 
 
 async def _store_connection(
-    db: Connection, job: ServerJob, disk: Row, host: str, opened: Row
+    db: Connection, job: ServerJob, disk: Row, host: str, export: Row
 ) -> None:
     """Store the connection details that a host needs to reach a disk's volume."""
     info = await job.service.volumes.attachment_connected(
-        db, disk["attachment_id"], host or SHELVED, device_name(disk), opened
+        db, disk["attachment_id"], host or SHELVED, device_name(disk), export
     )
     columns = {"connection": {**info, "at": host}, "size_gb": disk["size_gb"]}
     await rows.update(db, servers.DISKS, disk["id"], columns)
 
 
 async def connect_disk(
-    job: ServerJob, disk: Row, host: str, then: TransactionCallback | None = None
+    job: ServerJob, disk: Row, host: str, callback: TransactionCallback | None = None
 ) -> None:
     """Connect one disk to a host.
 
-    The callback `then` runs in the transaction that records the connection.
+    The callback `callback` runs in the transaction that records the connection.
     """
     ready_disk = await ensure_volume(job, disk)
     if needs_export(disk):
-        opened = await job.service.volumes.open_export(
+        export = await job.service.volumes.open_export(
             ready_disk["attachment_id"], host, device_name(ready_disk)
         )
         async with job.writing() as db:
-            await _store_connection(db, job, ready_disk, host, opened)
-            if then is not None:
-                await then(db)
+            await _store_connection(db, job, ready_disk, host, export)
+            if callback is not None:
+                await callback(db)
 
 
 async def complete(db: Connection, service: Service, server_id: str) -> None:
@@ -316,25 +316,25 @@ async def disconnect_disk(job: ServerJob, disk: Row) -> Row:
         return disk
     await job.service.volumes.close_export(disk["attachment_id"])
     async with job.writing() as db:
-        fresh = await job.service.volumes.attachment_replace(db, disk["attachment_id"])
-        free = {"attachment_id": fresh, "connection": None, "plugged": False}
-        await rows.update(db, servers.DISKS, disk["id"], free)
-    return {**disk, **free}
+        new_attachment_id = await job.service.volumes.attachment_replace(db, disk["attachment_id"])
+        columns = {"attachment_id": new_attachment_id, "connection": None, "plugged": False}
+        await rows.update(db, servers.DISKS, disk["id"], columns)
+    return {**disk, **columns}
 
 
 async def reserve_disk(job: ServerJob, disk: Row) -> None:
     """Keep a volume attached to a server without a host, so that it stays reserved."""
-    is_parked = disk["connection"] is not None and disk["connection"].get("at") == NO_HOST
-    if disk["volume_id"] is None or (is_parked and disk["plugged"]):
+    is_shelved = disk["connection"] is not None and disk["connection"].get("at") == NO_HOST
+    if disk["volume_id"] is None or (is_shelved and disk["plugged"]):
         return
-    if disk["connection"] is not None and not is_parked:
+    if disk["connection"] is not None and not is_shelved:
         disk = await disconnect_disk(job, disk)
     ready_disk = await ensure_volume(job, disk)
-    opened = await job.service.volumes.open_export(
+    export = await job.service.volumes.open_export(
         ready_disk["attachment_id"], SHELVED, device_name(ready_disk)
     )
     async with job.writing() as db:
-        await _store_connection(db, job, ready_disk, NO_HOST, opened)
+        await _store_connection(db, job, ready_disk, NO_HOST, export)
         await job.service.volumes.attachment_complete(db, ready_disk["attachment_id"])
         await rows.update(db, servers.DISKS, disk["id"], {"plugged": True})
 
@@ -367,10 +367,10 @@ async def release_disk(
     A block storage job deletes the volume. An existing volume that was never attached as this disk
     is kept.
     """
-    had = disk["attachment_id"] is not None
-    if had:
+    was_attached = disk["attachment_id"] is not None
+    if was_attached:
         await service.volumes.attachment_delete(db, disk["attachment_id"])
-    if with_volume and disk["volume_id"] is not None and (had or was_created_for_server(disk)):
+    if with_volume and disk["volume_id"] is not None and (was_attached or was_created_for_server(disk)):
         await service.volumes.delete(db, owner_of(service, server, disk), disk["volume_id"])
     await rows.delete(db, servers.DISKS, servers.DISKS.c.id == disk["id"])
 
@@ -437,12 +437,12 @@ async def claim_nic(db: Connection, service: Service, server: Row, nic: Row) -> 
         context = service.context()
         port = await service.networks.bind_port(db, context, nic["port_id"], binding)
     else:
-        maker = str(
+        creator_id = str(
             port_request.get("user_id", "")
         )  # An administrator may create a port that the server's user may not.
         port = await service.networks.create_port(
             db,
-            service.context(server["project_id"], maker) if maker else service.context(),
+            service.context(server["project_id"], creator_id) if creator_id else service.context(),
             nic["network_id"],
             binding,
             project_id=server["project_id"],
@@ -488,8 +488,8 @@ async def release_nic(db: Connection, service: Service, server: Row, nic: Row) -
             and bound_to_host
             and nic["port_id"] not in server["observed"]["interfaces"]
         )
-        end = service.networks.delete_port if nic["owns_port"] else service.networks.release_port
-        await end(db, nic["port_id"], nic["server_id"], let_go=is_unplugged)
+        release = service.networks.delete_port if nic["owns_port"] else service.networks.release_port
+        await release(db, nic["port_id"], nic["server_id"], let_go=is_unplugged)
     await rows.delete(db, servers.NICS, servers.NICS.c.id == nic["id"])
 
 
@@ -508,7 +508,7 @@ async def release_all(db: Connection, service: Service, server: Row, *, at_end: 
     created for the server are deleted.
     """
     for disk in await servers.get_disks(db, server["id"]):
-        goes = disk["delete_with_server"] if at_end else was_created_for_server(disk)
-        await release_disk(db, service, server, disk, with_volume=goes)
+        delete_volume = disk["delete_with_server"] if at_end else was_created_for_server(disk)
+        await release_disk(db, service, server, disk, with_volume=delete_volume)
     for nic in await servers.get_nics(db, server["id"]):
         await release_nic(db, service, server, nic)

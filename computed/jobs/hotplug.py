@@ -42,25 +42,25 @@ def success_callback(job: ServerJob, row: Row) -> Finish:
 
 
 async def cancel_pending_attach(
-    db: Connection, service: Service, server_id: str, part_id: str
+    db: Connection, service: Service, server_id: str, device_id: str
 ) -> None:
     """Cancel a pending attach job for a disk or interface that is being detached."""
     kinds = servers.JOBS.table.c.kind.in_(("disk.attach", "nic.attach"))
     statement = sa.select(servers.JOBS.table).where(
         servers.JOBS.table.c.subject_id == server_id, kinds
     )
-    for work in await rows.fetch_all(db, statement):
-        if work["parameters"]["part_id"] == part_id:
-            action_id = work["parameters"]["action_id"]
+    for job_row in await rows.fetch_all(db, statement):
+        if job_row["parameters"]["part_id"] == device_id:
+            action_id = job_row["parameters"]["action_id"]
             await servers.record_action_finish(
                 db, service, action_id, host=None, error="it was detached"
             )
-            await servers.JOBS.end(db, work["id"])
+            await servers.JOBS.end(db, job_row["id"])
 
 
-async def attach_disk(service: Service, work: Row) -> Finish:
+async def attach_disk(service: Service, job_row: Row) -> Finish:
     """Connect the volume to the server's host and wait until the guest has it."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     disk = await _find_device(job, "disk")
     if disk is None:
@@ -81,20 +81,20 @@ async def attach_disk(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def on_attach_disk_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_attach_disk_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Record the failure and add a job that releases the volume."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     await servers.record_action_finish(
         db, service, job.parameters["action_id"], host=None, error=reason
     )
     await servers.add_followup_job(
-        db, service, work, "disk.drop", disk_id=job.parameters["part_id"]
+        db, service, job_row, "disk.drop", disk_id=job.parameters["part_id"]
     )
 
 
-async def detach_disk(service: Service, work: Row) -> Finish:
+async def detach_disk(service: Service, job_row: Row) -> Finish:
     """Unplug the disk from the guest, then delete the attachment."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     disk = await _find_device(job, "disk")
     if disk is not None:
@@ -108,17 +108,17 @@ async def detach_disk(service: Service, work: Row) -> Finish:
     return success_callback(job, row)
 
 
-async def on_detach_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_detach_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Record why the detach failed; the user may request it again."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     await servers.record_action_finish(
         db, service, job.parameters["action_id"], host=None, error=reason
     )
 
 
-async def attach_nic(service: Service, work: Row) -> Finish:
+async def attach_nic(service: Service, job_row: Row) -> Finish:
     """Wait until the guest has the interface."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     nic = await _find_device(job, "nic")
     if nic is None:
@@ -130,19 +130,19 @@ async def attach_nic(service: Service, work: Row) -> Finish:
     return success_callback(job, row)
 
 
-async def on_attach_nic_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_attach_nic_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Record the failure and add a job that releases the port."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     await servers.record_action_finish(
         db, service, job.parameters["action_id"], host=None, error=reason
     )
-    again = {"part_id": job.parameters["part_id"], "action_id": ""}
-    await servers.add_followup_job(db, service, work, "nic.detach", **again)
+    params = {"part_id": job.parameters["part_id"], "action_id": ""}
+    await servers.add_followup_job(db, service, job_row, "nic.detach", **params)
 
 
-async def detach_nic(service: Service, work: Row) -> Finish:
+async def detach_nic(service: Service, job_row: Row) -> Finish:
     """Unplug the interface from the guest, then release the port."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     nic = await _find_device(job, "nic")
     if nic is not None:
@@ -159,9 +159,9 @@ async def detach_nic(service: Service, work: Row) -> Finish:
     return success_callback(job, row)
 
 
-async def grow_disk(service: Service, work: Row) -> Finish:
+async def grow_disk(service: Service, job_row: Row) -> Finish:
     """Wait until the guest has been notified that a volume has grown."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     number = job.parameters["number"]
     if row["host"] and row["present"] and row["power"] == "running":

@@ -88,16 +88,16 @@ async def _wait_until_active(job: ServerJob, image_id: str) -> None:
         await job.back_off(attempt)
 
 
-async def create(service: Service, work: Row) -> Finish:
+async def create(service: Service, job_row: Row) -> Finish:
     """Create an image of a server without stopping it."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     await job.change(task_state="image_pending_upload")
     await fill_image(job, job.parameters["image_id"])
-    rota = job.parameters.get("backup")
+    retention = job.parameters.get("backup")
 
     async def finish(db: Connection) -> None:
-        if rota is not None:
-            await rotate(db, service, job.server_id, rota["backup_type"], rota["rotation"])
+        if retention is not None:
+            await rotate(db, service, job.server_id, retention["backup_type"], retention["rotation"])
         row = await rows.by_id(db, servers.TABLE, job.server_id)
         await finish_action(job, db, (row or {})["vm_state"])
 
@@ -166,9 +166,9 @@ async def start_volume_snapshots(
     return properties, snapshot_ids
 
 
-async def create_volume_backed_image(service: Service, work: Row) -> Finish:
+async def create_volume_backed_image(service: Service, job_row: Row) -> Finish:
     """Wait for the snapshots of a volume-backed image, then activate the image."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     await job.change(task_state="image_pending_upload")
 
     async def take() -> None:
@@ -215,32 +215,32 @@ def mapping_of(disk: Row, snapshot_id: str) -> dict[str, Any]:
     }
 
 
-async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Return the server to its previous state and delete the image and its snapshots."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is not None:
         await finish_action(job, db, row["vm_state"], error=reason)
     await delete_unfinished_image(db, service, job.parameters)
 
 
-async def cancel_jobs(db: Connection, service: Service, server_id: str, kinds: str = "") -> None:
+async def cancel_jobs(db: Connection, service: Service, server_id: str, kind_prefix: str = "") -> None:
     """Cancel a server's jobs, except deletion, so that their workers cannot write.
 
-    Only jobs whose kind starts with `kinds` are cancelled.
+    Only jobs whose kind starts with `kind_prefix` are cancelled.
 
     Images being created from the server are deleted, and a pending volume reimage is abandoned.
     """
     table = servers.JOBS.table
-    for work in await rows.filter_by(db, table, subject_id=server_id):
-        if work["kind"] in HANDLERS:
-            await delete_unfinished_image(db, service, work["parameters"])
-        elif work["kind"] == "server.shelve" and work["parameters"].get("image_id"):
-            await delete_unfinished_image(db, service, work["parameters"], done=True)
-        elif work["kind"] == "server.reimage":
-            await devices.follow_volume(db, service, server_id, work["parameters"])
-    ending = table.c.kind.startswith(kinds), table.c.kind != "server.delete"
-    await rows.delete(db, table, table.c.subject_id == server_id, *ending)
+    for job_row in await rows.filter_by(db, table, subject_id=server_id):
+        if job_row["kind"] in HANDLERS:
+            await delete_unfinished_image(db, service, job_row["parameters"])
+        elif job_row["kind"] == "server.shelve" and job_row["parameters"].get("image_id"):
+            await delete_unfinished_image(db, service, job_row["parameters"], done=True)
+        elif job_row["kind"] == "server.reimage":
+            await devices.follow_volume(db, service, server_id, job_row["parameters"])
+    conditions = table.c.kind.startswith(kind_prefix), table.c.kind != "server.delete"
+    await rows.delete(db, table, table.c.subject_id == server_id, *conditions)
 
 
 async def delete_unfinished_image(

@@ -45,12 +45,12 @@ async def bring_up_on_host(job: ServerJob, host: str, *, power_on: bool) -> None
     await devices.complete_disks(job)
 
 
-async def resize(service: Service, work: Row) -> Finish:
+async def resize(service: Service, job_row: Row) -> Finish:
     """Stop the server, move it to its new flavor and host, and restore its power state.
 
     Both claims are kept until the resize is confirmed or reverted.
     """
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     params = job.parameters
     row = await job.server()
     if row["flavor"] != params["flavor"] or row["host"] != params["host"]:
@@ -96,9 +96,9 @@ async def _set_migration_status(
     await rows.update(db, MIGRATIONS, migration_id, changes)
 
 
-async def on_resize_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_resize_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR and keep only the claim for its current placement."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:
         return
@@ -138,9 +138,9 @@ async def fail_open_migrations(db: Connection, service: Service, row: Row) -> No
             )
 
 
-async def revert(service: Service, work: Row) -> Finish:
+async def revert(service: Service, job_row: Row) -> Finish:
     """Restore the previous flavor and host; disks that have grown keep their size."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     params = job.parameters
     if row["old_flavor"] is not None:
@@ -164,27 +164,27 @@ async def revert(service: Service, work: Row) -> Finish:
                 observed_power=row["observed_power"] if row["host"] == params["host"] else "absent",
             )
     await bring_up_on_host(job, params["host"], power_on=params["power_on"])
-    end = states.ACTIVE if params["power_on"] else states.STOPPED
+    vm_state = states.ACTIVE if params["power_on"] else states.STOPPED
 
     async def finish(db: Connection) -> None:
         await _set_migration_status(db, service, params["migration_id"], "reverted")
-        await finish_action(job, db, end, launched_us=service.now_us())
+        await finish_action(job, db, vm_state, launched_us=service.now_us())
 
     return finish
 
 
-async def on_revert_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_revert_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR and keep only the claim for its current placement."""
-    row = await rows.by_id(db, servers.TABLE, work["subject_id"])
+    row = await rows.by_id(db, servers.TABLE, job_row["subject_id"])
     if row is not None and row["old_flavor"] is not None:  # The server has not moved back.
-        await claims.release(db, service, work["parameters"]["migration_id"])
+        await claims.release(db, service, job_row["parameters"]["migration_id"])
         await servers.change(db, service, row["id"], old_flavor=None, old_host=None)
-    await on_failure(service, db, work, reason)
+    await on_failure(service, db, job_row, reason)
 
 
-async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR on its current host."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     failure = (row or {}).get("observed_fault") or reason
     await finish_action(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
@@ -192,30 +192,30 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
         await _set_migration_status(db, service, job.parameters["migration_id"], "error")
 
 
-async def evacuate(service: Service, work: Row) -> Finish:
+async def evacuate(service: Service, job_row: Row) -> Finish:
     """Move a server off a host that is down.
 
     The old attachments are deleted first, so that the host's block daemon cannot write if it comes
     back.
     """
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     params = job.parameters
     await bring_up_on_host(job, params["host"], power_on=params["power_on"])
-    end = states.ACTIVE if params["power_on"] else states.STOPPED
+    vm_state = states.ACTIVE if params["power_on"] else states.STOPPED
 
     async def finish(db: Connection) -> None:
         await _set_migration_status(db, service, params["migration_id"], "done")
-        await finish_action(job, db, end, launched_us=service.now_us(), fault=None)
+        await finish_action(job, db, vm_state, launched_us=service.now_us(), fault=None)
 
     return finish
 
 
-async def shelve(service: Service, work: Row) -> Finish:
+async def shelve(service: Service, job_row: Row) -> Finish:
     """Stop the server, create an image of its disk and release its host resources.
 
     The image is a clone, so no data is copied.
     """
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     if row["present"] or row["task_state"] != "shelving_offloading":
         await job.power_off()
@@ -227,10 +227,10 @@ async def shelve(service: Service, work: Row) -> Finish:
     for disk in await job.disks():
         await devices.reserve_disk(job, disk)
     async with job.writing() as db:
-        nowhere = {**await servers.get(db, job.server_id), "host": None}
+        hostless_server = {**await servers.get(db, job.server_id), "host": None}
         for nic in await servers.get_nics(db, job.server_id):
             if nic["port_id"]:
-                await devices.claim_nic(db, service, nowhere, nic)
+                await devices.claim_nic(db, service, hostless_server, nic)
 
     async def finish(db: Connection) -> None:
         await claims.release(db, service, job.server_id)
@@ -239,13 +239,13 @@ async def shelve(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def on_shelve_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_shelve_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR and delete the image, since the disk is still intact."""
-    row = await rows.by_id(db, servers.TABLE, work["subject_id"])
-    if row is not None and work["parameters"].get("image_id"):
-        await delete_unfinished_image(db, service, work["parameters"], done=True)
+    row = await rows.by_id(db, servers.TABLE, job_row["subject_id"])
+    if row is not None and job_row["parameters"].get("image_id"):
+        await delete_unfinished_image(db, service, job_row["parameters"], done=True)
         await servers.change(db, service, row["id"], hints=without_image(row))
-    await on_failure(service, db, work, reason)
+    await on_failure(service, db, job_row, reason)
 
 
 def without_image(row: Row) -> Row:
@@ -253,9 +253,9 @@ def without_image(row: Row) -> Row:
     return {name: value for name, value in row["hints"].items() if name != "shelved_image"}
 
 
-async def unshelve(service: Service, work: Row) -> Finish:
+async def unshelve(service: Service, job_row: Row) -> Finish:
     """Start a shelved server on its new host and delete the shelved image."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     await bring_up_on_host(job, row["host"], power_on=True)
 
@@ -268,9 +268,9 @@ async def unshelve(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def on_unshelve_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_unshelve_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Shelve the server again with the same image, releasing any host resources."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     columns = {
         "present": False,
         "power": STOPPED,
@@ -279,7 +279,7 @@ async def on_unshelve_failure(service: Service, db: Connection, work: Row, reaso
     }
     if await finish_action(job, db, states.OFFLOADED, error=reason, **columns):
         await servers.change(db, service, job.server_id, task_state="shelving_offloading")
-        await servers.add_followup_job(db, service, work, "server.shelve")
+        await servers.add_followup_job(db, service, job_row, "server.shelve")
 
 
 HANDLERS = {

@@ -24,9 +24,9 @@ from core.sql.rows import Row
 VM_STATE_BY_POWER = {RUNNING: states.ACTIVE, PAUSED: states.PAUSED, SUSPENDED: states.SUSPENDED}
 
 
-async def power(service: Service, work: Row) -> Finish:
+async def power(service: Service, job_row: Row) -> Finish:
     """Wait until the host reports the requested power state."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     goal, number = job.parameters["power"], job.parameters["number"]
     row = await job.server()
     if goal == RUNNING and not await has_all_devices(job, row):
@@ -40,19 +40,19 @@ async def power(service: Service, work: Row) -> Finish:
         return bool(row["observed_power"] == goal)
 
     await job.until(reached)
-    end = VM_STATE_BY_POWER.get(goal, states.STOPPED)
+    vm_state = VM_STATE_BY_POWER.get(goal, states.STOPPED)
 
     async def finish(db: Connection) -> None:
-        await finish_action(job, db, end, fault=None)
+        await finish_action(job, db, vm_state, fault=None)
 
     return finish
 
 
 async def cancel_pending_power_change(db: Connection, service: Service, server_id: str) -> None:
     """Cancel a superseded power job without reverting the desired state."""
-    same = {"subject_id": server_id, "kind": "server.power"}
-    for work in await rows.filter_by(db, servers.JOBS.table, **same):
-        action_id = work["parameters"]["action_id"]
+    filters = {"subject_id": server_id, "kind": "server.power"}
+    for job_row in await rows.filter_by(db, servers.JOBS.table, **filters):
+        action_id = job_row["parameters"]["action_id"]
         await servers.record_action_finish(
             db, service, action_id, host=None, error="superseded by another request"
         )
@@ -65,31 +65,31 @@ async def has_all_devices(job: ServerJob, row: Row) -> bool:
     An action that failed partway may have left disks unconnected.
     """
     disks = [disk for disk in await job.remaining_disks() if disk["source"] != "replaced"]
-    served = [disk["attachment_id"] for disk in disks if disk["connection"]]
+    connected_ids = [disk["attachment_id"] for disk in disks if disk["connection"]]
     async with job.service.database.read() as db:
-        lost = await job.service.volumes.attachments_without_export(db, served)
+        lost = await job.service.volumes.attachments_without_export(db, connected_ids)
     for disk in disks:
         if disk["attachment_id"] in lost:
             # Keep the disk in the desired state, or the host would start the guest without it.
             await job.change_disk(disk["id"], connection={**disk["connection"], devices.LOST: True})
-    return bool(row["present"] and len(served) == len(disks) and not lost)
+    return bool(row["present"] and len(connected_ids) == len(disks) and not lost)
 
 
-async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Adopt the power state that the host reports, and cancel pending commands."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:
         return
     observed_power = row["observed_power"]
-    power_now = observed_power if observed_power in VM_STATE_BY_POWER else STOPPED
+    current_power = observed_power if observed_power in VM_STATE_BY_POWER else STOPPED
     await finish_action(
         job,
         db,
         VM_STATE_BY_POWER.get(observed_power, states.STOPPED),
         error=row["observed_fault"] or reason,
         fault=fault_of(service, row["observed_fault"] or reason),
-        power=power_now,
+        power=current_power,
         commands=[],
     )
 

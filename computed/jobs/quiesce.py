@@ -39,9 +39,9 @@ def check_possible(server: Row) -> None:
 
 
 async def take_snapshots(
-    job: ServerJob, take: Callable[[], Awaitable[None]], *, started: bool
+    job: ServerJob, create_snapshots: Callable[[], Awaitable[None]], *, started: bool
 ) -> None:
-    """Run `take`, which starts and awaits the snapshots, while the guest is frozen.
+    """Run `create_snapshots`, which starts and awaits the snapshots, while the guest is frozen.
 
     `started` means that an earlier attempt at this job started the snapshots. Only that attempt's
     freeze counts then, because a new one would be too late.
@@ -50,7 +50,7 @@ async def take_snapshots(
         Refused: The image requires quiescing and the guest was not frozen throughout.
     """
     if not job.parameters.get("quiesce"):
-        await take()
+        await create_snapshots()
         return
     server, lease_id = await job.server(), job.work["id"]
     if not started:
@@ -59,7 +59,7 @@ async def take_snapshots(
         except RingstackError as error:
             _not_quiesced(server, error.message)
     try:
-        await take()
+        await create_snapshots()
     finally:
         problem = await _thaw(job, server["host"], lease_id)
     if problem:

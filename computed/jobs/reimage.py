@@ -22,9 +22,9 @@ from core.sql.rows import Row
 IMAGED = 50
 
 
-async def rebuild(service: Service, work: Row) -> Finish:
+async def rebuild(service: Service, job_row: Row) -> Finish:
     """Stop the guest, detach and reimage its root volume, then restore its state."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     await job.power_off()
     if job.parameters["image_id"] and row["progress"] < IMAGED:
@@ -35,11 +35,11 @@ async def rebuild(service: Service, work: Row) -> Finish:
             spawning = {"task_state": "rebuild_spawning", "progress": IMAGED}
             await servers.change(db, service, job.server_id, **spawning)
     await bring_up_on_host(job, row["host"], power_on=job.parameters["was"] != states.STOPPED)
-    end = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
+    vm_state = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
-        await finish_action(job, db, end, fault=None, launched_us=now_us, progress=100)
+        await finish_action(job, db, vm_state, fault=None, launched_us=now_us, progress=100)
 
     return finish
 
@@ -64,20 +64,20 @@ async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
             for server_disk in await servers.get_disks(db, job.server_id):
                 await devices.claim_disk(db, job.service, row, server_disk)
             service_context = job.service.context()
-            promised = await job.service.volumes.reimage(
+            contents_id = await job.service.volumes.reimage(
                 db, service_context, disk["volume_id"], image_id
             )
-            await job.save_progress(db, contents_id=promised)
+            await job.save_progress(db, contents_id=contents_id)
     if (await devices.wait_for_volume(job, disk["volume_id"])).contents_id != job.parameters[
         "contents_id"
     ]:
         raise Refused("NotImaged", f"volume {disk['volume_id']} could not be reimaged")
 
 
-async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR and match its image to the volume's current contents."""
-    await devices.follow_volume(db, service, work["subject_id"], work["parameters"])
-    await on_power_failure(service, db, work, reason)
+    await devices.follow_volume(db, service, job_row["subject_id"], job_row["parameters"])
+    await on_power_failure(service, db, job_row, reason)
 
 
 HANDLERS = {"server.reimage": JobHandler(rebuild, on_failure)}

@@ -16,9 +16,9 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 
-async def rescue(service: Service, work: Row) -> Finish:
+async def rescue(service: Service, job_row: Row) -> Finish:
     """Boot the server from a rescue disk, with its own disks also attached."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     disk_id = job.parameters["disk_id"]
     # Otherwise the guest would first boot from the disk that needs rescuing.
@@ -37,21 +37,21 @@ async def rescue(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def on_rescue_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_rescue_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR and add a job that deletes the rescue disk."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     fault = fault_of(service, f"The server could not be rescued: {reason}")
     await finish_action(
         job, db, states.ERROR, error=reason, fault=fault, rescue=None, power=STOPPED
     )
     await servers.add_followup_job(
-        db, service, work, "disk.drop", disk_id=job.parameters["disk_id"]
+        db, service, job_row, "disk.drop", disk_id=job.parameters["disk_id"]
     )
 
 
-async def unrescue(service: Service, work: Row) -> Finish:
+async def unrescue(service: Service, job_row: Row) -> Finish:
     """Boot the server from its own disk again and delete the rescue disk."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     if row["rescue"] is not None:
         await job.power_off()
@@ -67,38 +67,38 @@ async def unrescue(service: Service, work: Row) -> Finish:
     return finish
 
 
-async def on_power_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_power_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR, from which a hard reboot may recover it."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     failure = (row or {}).get("observed_fault") or reason
     await finish_action(job, db, states.ERROR, error=failure, fault=fault_of(service, failure))
 
 
-async def rebuild(service: Service, work: Row) -> Finish:
+async def rebuild(service: Service, job_row: Row) -> Finish:
     """Replace the root disk with a new clone of an image, keeping other devices."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     row = await job.server()
     disk_id = job.parameters["disk_id"]
-    fresh = next(
+    new_root = next(
         (server_disk for server_disk in await job.disks() if server_disk["id"] == disk_id), None
     )
-    if fresh is not None and fresh["boot_index"] != 0:
-        ready_disk = await devices.ensure_volume(job, fresh)
+    if new_root is not None and new_root["boot_index"] != 0:
+        ready_disk = await devices.ensure_volume(job, new_root)
         await job.change(task_state="rebuild_spawning")
         await job.power_off()
-        now = await _row(job, disk_id)
-        now["size_gb"] = ready_disk["size_gb"]
-        await devices.connect_disk(job, now, row["host"], partial(_swap, job.server_id, disk_id))
+        current_disk = await _row(job, disk_id)
+        current_disk["size_gb"] = ready_disk["size_gb"]
+        await devices.connect_disk(job, current_disk, row["host"], partial(_swap, job.server_id, disk_id))
     await bring_up_on_host(job, row["host"], power_on=job.parameters["was"] != states.STOPPED)
     for disk in await job.disks():
         if disk["source"] == "replaced":
             await devices.drop_disk(job, disk, with_volume=True)
-    end = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
+    vm_state = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
-        await finish_action(job, db, end, fault=None, launched_us=now_us, progress=100)
+        await finish_action(job, db, vm_state, fault=None, launched_us=now_us, progress=100)
 
     return finish
 
@@ -116,34 +116,34 @@ async def _swap(server_id: str, disk_id: str, db: Connection) -> None:
         if disk["id"] == disk_id:
             await rows.update(db, servers.DISKS, disk_id, {"boot_index": 0, "position": 0})
         elif disk["boot_index"] == 0:
-            gone = {"boot_index": -1, "source": "replaced", "connection": None}
-            await rows.update(db, servers.DISKS, disk["id"], gone)
+            replaced_columns = {"boot_index": -1, "source": "replaced", "connection": None}
+            await rows.update(db, servers.DISKS, disk["id"], replaced_columns)
 
 
-async def on_rebuild_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+async def on_rebuild_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR and delete whichever root disk is not in use.
 
     The server keeps its old disk if the new one never replaced it.
     """
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     fault = fault_of(service, f"The server could not be rebuilt: {reason}")
     await finish_action(job, db, states.ERROR, error=reason, fault=fault)
     for disk in await servers.get_disks(db, job.server_id):
-        fresh = disk["id"] == job.parameters["disk_id"] and disk["boot_index"] != 0
+        is_unused_new_root = disk["id"] == job.parameters["disk_id"] and disk["boot_index"] != 0
         # Restore the image attributes, which must match the disk that the guest boots from.
-        if fresh:
+        if is_unused_new_root:
             await servers.change(db, service, job.server_id, **job.parameters.get("before", {}))
-        if fresh or disk["source"] == "replaced":
-            await servers.add_followup_job(db, service, work, "disk.drop", disk_id=disk["id"])
+        if is_unused_new_root or disk["source"] == "replaced":
+            await servers.add_followup_job(db, service, job_row, "disk.drop", disk_id=disk["id"])
 
 
 async def image_of_disk(db: Connection, row: Row) -> Row:
     """Return the image columns to restore if a rebuild has not yet swapped the disk."""
     table = servers.JOBS.table
-    for work in await rows.filter_by(db, table, subject_id=row["id"], kind="server.rebuild"):
+    for job_row in await rows.filter_by(db, table, subject_id=row["id"], kind="server.rebuild"):
         for disk in await servers.get_disks(db, row["id"]):
-            if disk["id"] == work["parameters"]["disk_id"] and disk["boot_index"] != 0:
-                return dict(work["parameters"].get("before", {}))
+            if disk["id"] == job_row["parameters"]["disk_id"] and disk["boot_index"] != 0:
+                return dict(job_row["parameters"].get("before", {}))
     return {}
 
 
@@ -160,9 +160,9 @@ def lacks_disk(attachment_id: str | None, row: Row) -> bool:
     return attachment_id not in row["observed"]["disks"]
 
 
-async def drop(service: Service, work: Row) -> Finish:
+async def drop(service: Service, job_row: Row) -> Finish:
     """Unplug and release one disk."""
-    job = ServerJob(service, work)
+    job = ServerJob(service, job_row)
     for disk in await job.disks():
         if disk["id"] == job.parameters["disk_id"]:
             await job.change_disk(disk["id"], connection=None)

@@ -34,11 +34,11 @@ POLL_S_MAX = 0.5
 class ServerJob:
     """A running job on one server."""
 
-    def __init__(self, service: Service, work: Row) -> None:
+    def __init__(self, service: Service, job_row: Row) -> None:
         self.service = service
-        self.work = work
-        self.server_id: str = work["subject_id"]
-        self.parameters: Row = work["parameters"]
+        self.work = job_row
+        self.server_id: str = job_row["subject_id"]
+        self.parameters: Row = job_row["parameters"]
 
     async def server(self) -> Row:
         """Return the current server row; raise Refused if it is deleted or deleting."""
@@ -78,11 +78,11 @@ class ServerJob:
     async def remaining_disks(self) -> list[Row]:
         """Return the server's disks, except those that another job is removing."""
         async with self.service.database.read() as db:
-            leaving = await servers.detaching_disk_ids(db, self.server_id)
+            detaching_ids = await servers.detaching_disk_ids(db, self.server_id)
             return [
                 disk
                 for disk in await servers.get_disks(db, self.server_id)
-                if disk["id"] not in leaving
+                if disk["id"] not in detaching_ids
             ]
 
     async def nics(self) -> list[Row]:
@@ -121,9 +121,9 @@ class ServerJob:
         return await self.until(is_gone, enough_us=LOST_US)
 
     async def until(
-        self, holds: Callable[[Row], bool], *, or_silent: bool = False, enough_us: int = 0
+        self, condition: Callable[[Row], bool], *, or_silent: bool = False, enough_us: int = 0
     ) -> Row:
-        """Wait until the server row satisfies `holds`, and return the row.
+        """Wait until the server row satisfies `condition`, and return the row.
 
         The wait also ends at the worker's deadline, or after `enough_us` if that is set.
 
@@ -131,31 +131,31 @@ class ServerJob:
             Refused: The host has stopped reporting, and `or_silent` is not set.
         """
         feed = self.service.reported.of(self.server_id)
-        waited_us, before_us = 0, self.service.now_us()
+        waited_us, last_check_us = 0, self.service.now_us()
         while True:
             mark = feed.mark
             row = await self.server()
             now_us = self.service.now_us()
-            waited_us = waited_us + now_us - before_us if now_us - before_us < PAUSE_GAP_US else 0
-            before_us = now_us
-            if holds(row) or (enough_us and waited_us > enough_us):
+            waited_us = waited_us + now_us - last_check_us if now_us - last_check_us < PAUSE_GAP_US else 0
+            last_check_us = now_us
+            if condition(row) or (enough_us and waited_us > enough_us):
                 return row
             if waited_us > SILENT_US:
-                silence = await self._overdue_message(row)
-                if silence and or_silent:
+                overdue_message = await self._overdue_message(row)
+                if overdue_message and or_silent:
                     return row
-                if silence:
-                    raise Refused("Silent", silence)
+                if overdue_message:
+                    raise Refused("Silent", overdue_message)
             await feed.wait(WAIT_S, mark)
 
     async def _overdue_message(self, row: Row) -> str:
         """Return an error message if the host's reports are overdue, else an empty string."""
         async with self.service.database.read() as db:
             host = await hosts.get_by_name(db, row["host"] or "")
-        silent_us = hosts.heartbeat_age_us(self.service, host["heartbeat_us"] if host else 0)
-        seconds = silent_us // 1_000_000 if host else 0
-        late = silent_us > SILENT_US
-        return f"host {row['host']} has not reported for {seconds} s" if late else ""
+        heartbeat_age_us = hosts.heartbeat_age_us(self.service, host["heartbeat_us"] if host else 0)
+        seconds = heartbeat_age_us // 1_000_000 if host else 0
+        is_overdue = heartbeat_age_us > SILENT_US
+        return f"host {row['host']} has not reported for {seconds} s" if is_overdue else ""
 
     async def power_off(self) -> Row:
         """Power the guest off and wait until the host confirms it."""
@@ -166,13 +166,13 @@ class ServerJob:
     async def power_on(self) -> Row:
         """Start the guest with its current definition and wait until it is running."""
         row = await self.request_power_state("running", "start")
-        number = row["command_number"]
-        return await self.until(lambda server_row: is_on(server_row, number))
+        command_number = row["command_number"]
+        return await self.until(lambda server_row: is_on(server_row, command_number))
 
     async def back_off(self, attempt: int) -> None:
         """Sleep with exponential backoff while polling another service."""
-        pause_s = min(POLL_S_MAX, POLL_S * 2 ** min(attempt, 10))
-        await self.service.reported.of(self.server_id).wait(pause_s)
+        delay_s = min(POLL_S_MAX, POLL_S * 2 ** min(attempt, 10))
+        await self.service.reported.of(self.server_id).wait(delay_s)
 
 
 def is_gone(row: Row) -> bool:
@@ -185,9 +185,9 @@ def is_off(row: Row) -> bool:
     return row["observed_power"] in {"stopped", "crashed", "absent"}
 
 
-def is_on(row: Row, number: int) -> bool:
-    """Return True if the guest is running and command `number` has been completed."""
-    return bool(row["observed_power"] == "running" and row["observed_command"] >= number)
+def is_on(row: Row, command_number: int) -> bool:
+    """Return True if the guest is running and command `command_number` has been completed."""
+    return bool(row["observed_power"] == "running" and row["observed_command"] >= command_number)
 
 
 async def finish_action(

@@ -52,22 +52,22 @@ class Candidate(NamedTuple):
     mappings: Mapping[str, tuple[str, ...]]
 
 
-def can_allocate(offer: ProviderSummary, name: str, amount: int) -> bool:
+def can_allocate(provider: ProviderSummary, name: str, amount: int) -> bool:
     """Return True if a provider can allocate `amount` of the resource class `name`."""
-    stock = offer.inventories.get(name)
-    if stock is None or amount > stock.free:
+    inventory = provider.inventories.get(name)
+    if inventory is None or amount > inventory.free:
         return False
-    step, least = offer.step_sizes.get(name, 1), offer.min_units.get(name, 1)
-    return least <= amount <= stock.max_unit and amount % step == 0
+    step, min_unit = provider.step_sizes.get(name, 1), provider.min_units.get(name, 1)
+    return min_unit <= amount <= inventory.max_unit and amount % step == 0
 
 
-def matches_group(offer: ProviderSummary, group: Group) -> bool:
+def matches_group(provider: ProviderSummary, group: Group) -> bool:
     """Return True if a provider meets a group's trait and aggregate constraints."""
     return (
-        all(any_of & offer.traits for any_of in group.required)
-        and not group.forbidden & offer.traits
-        and all(any_of & offer.aggregates for any_of in group.member_of)
-        and not group.not_member_of & offer.aggregates
+        all(any_of & provider.traits for any_of in group.required)
+        and not group.forbidden & provider.traits
+        and all(any_of & provider.aggregates for any_of in group.member_of)
+        and not group.not_member_of & provider.aggregates
     )
 
 
@@ -75,18 +75,18 @@ def unnumbered_group_mappings(
     tree: Sequence[ProviderSummary], group: Group
 ) -> Iterator[dict[str, str]]:
     """Yield each mapping of class to provider that satisfies the unnumbered group."""
-    if group.in_tree and group.in_tree not in {offer.id for offer in tree}:
+    if group.in_tree and group.in_tree not in {provider.id for provider in tree}:
         return
-    traits = frozenset[str]().union(*(offer.traits for offer in tree))
+    traits = frozenset[str]().union(*(provider.traits for provider in tree))
     if not all(any_of & traits for any_of in group.required) or group.forbidden & traits:
         return
-    homes = [offer for offer in tree if not group.not_member_of & offer.aggregates]
-    homes = [
-        offer for offer in homes if all(any_of & offer.aggregates for any_of in group.member_of)
+    eligible = [provider for provider in tree if not group.not_member_of & provider.aggregates]
+    eligible = [
+        provider for provider in eligible if all(any_of & provider.aggregates for any_of in group.member_of)
     ]
     names = sorted(group.resources)
     choices = [
-        [offer.id for offer in homes if can_allocate(offer, name, group.resources[name])]
+        [provider.id for provider in eligible if can_allocate(provider, name, group.resources[name])]
         for name in names
     ]
     for combination in itertools.islice(itertools.product(*choices), COMBINATIONS_MAX):
@@ -95,34 +95,34 @@ def unnumbered_group_mappings(
 
 def providers_for_numbered_group(tree: Sequence[ProviderSummary], group: Group) -> list[str]:
     """Return the IDs of the providers in a tree that can satisfy a numbered group."""
-    if group.in_tree and group.in_tree not in {offer.id for offer in tree}:
+    if group.in_tree and group.in_tree not in {provider.id for provider in tree}:
         return []
     return [
-        offer.id
-        for offer in tree
-        if matches_group(offer, group)
-        and all(can_allocate(offer, name, amount) for name, amount in group.resources.items())
+        provider.id
+        for provider in tree
+        if matches_group(provider, group)
+        and all(can_allocate(provider, name, amount) for name, amount in group.resources.items())
     ]
 
 
 def candidates(
-    offers: Sequence[ProviderSummary], groups: Sequence[Group], *, isolate: bool = False
+    providers: Sequence[ProviderSummary], groups: Sequence[Group], *, isolate: bool = False
 ) -> list[Candidate]:
     """Return all allocation candidates, ordered by provider tree."""
     trees: dict[str, list[ProviderSummary]] = {}
-    for offer in offers:
-        trees.setdefault(offer.root_id, []).append(offer)
-    plain = [group for group in groups if not group.suffix]
+    for provider in providers:
+        trees.setdefault(provider.root_id, []).append(provider)
+    unnumbered = [group for group in groups if not group.suffix]
     numbered = [group for group in groups if group.suffix]
     results: list[Candidate] = []
     for root_id in sorted(trees):
         tree = trees[root_id]
-        ways: list[list[dict[str, str] | str]] = [
-            list(unnumbered_group_mappings(tree, group)) for group in plain
+        options: list[list[dict[str, str] | str]] = [
+            list(unnumbered_group_mappings(tree, group)) for group in unnumbered
         ]
-        ways += [list(providers_for_numbered_group(tree, group)) for group in numbered]
-        for choice in itertools.islice(itertools.product(*ways), COMBINATIONS_MAX):
-            candidate = _candidate(tree, root_id, [*plain, *numbered], choice, isolate=isolate)
+        options += [list(providers_for_numbered_group(tree, group)) for group in numbered]
+        for choice in itertools.islice(itertools.product(*options), COMBINATIONS_MAX):
+            candidate = _candidate(tree, root_id, [*unnumbered, *numbered], choice, isolate=isolate)
             if candidate is not None:
                 results.append(candidate)
     return results
@@ -137,22 +137,22 @@ def _candidate(
     isolate: bool,
 ) -> Candidate | None:
     """Combine one choice per group into a candidate, or return None if they conflict."""
-    alone = [selection for selection in choice if isinstance(selection, str)]
-    if isolate and len(set(alone)) != len(alone):
+    numbered_provider_ids = [selection for selection in choice if isinstance(selection, str)]
+    if isolate and len(set(numbered_provider_ids)) != len(numbered_provider_ids):
         return None
     amounts: dict[str, dict[str, int]] = {}
     mappings: dict[str, tuple[str, ...]] = {}
     for group, assignment in zip(groups, choice, strict=True):
-        places = (
+        provider_by_class = (
             assignment
             if isinstance(assignment, dict)
             else dict.fromkeys(group.resources, assignment)
         )
-        mappings[group.suffix] = tuple(sorted(set(places.values())))
-        for name, provider_id in places.items():
+        mappings[group.suffix] = tuple(sorted(set(provider_by_class.values())))
+        for name, provider_id in provider_by_class.items():
             provider_amounts = amounts.setdefault(provider_id, {})
             provider_amounts[name] = provider_amounts.get(name, 0) + group.resources[name]
-    by_id = {offer.id: offer for offer in tree}
+    by_id = {provider.id: provider for provider in tree}
     for provider_id, provider_amounts in amounts.items():
         if not all(
             can_allocate(by_id[provider_id], name, amount)

@@ -38,11 +38,11 @@ class Allocations:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        single, rule = "/allocations/{consumer_id}", "placement:allocations"
+        item_path, rule = "/allocations/{consumer_id}", "placement:allocations"
         return [
-            Route("GET", single, f"{rule}:list", self.show),
-            Route("PUT", single, f"{rule}:update", self.put, 204, ObjectSchema(CONSUMER)),
-            Route("DELETE", single, f"{rule}:delete", self.delete, 204),
+            Route("GET", item_path, f"{rule}:list", self.show),
+            Route("PUT", item_path, f"{rule}:update", self.put, 204, ObjectSchema(CONSUMER)),
+            Route("DELETE", item_path, f"{rule}:delete", self.delete, 204),
             Route("POST", "/allocations", f"{rule}:manage", self.post, 204, any_object, (1, 13)),
             Route(
                 "GET",
@@ -57,10 +57,10 @@ class Allocations:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a consumer's allocations."""
         call.allow()
-        name = call.variables["consumer_id"]
+        consumer_id = call.variables["consumer_id"]
         async with self._database.read() as db:
-            amounts = await claims.get_allocations(db, name)
-            consumer = await rows.by_id(db, tables.consumer, name)
+            amounts = await claims.get_allocations(db, consumer_id)
+            consumer = await rows.by_id(db, tables.consumer, consumer_id)
             generations = await self._generations(db, amounts)
         by_provider = {
             key: {"generation": generations[key], "resources": used}
@@ -125,17 +125,17 @@ class Allocations:
             if fields["consumer_generation"] != (consumer["generation"] if consumer else None):
                 raise concurrent_update(f"Consumer {name}")
         current = await claims.get_allocations(db, name)
-        by_id = {offer.id: offer for offer in await load_provider_summaries(db)}
+        by_id = {provider.id: provider for provider in await load_provider_summaries(db)}
         for provider_id, resources in desired.items():
-            offer = by_id.get(provider_id)
-            if offer is None:
+            provider = by_id.get(provider_id)
+            if provider is None:
                 raise bad_request(
                     f"Allocation for resource provider '{provider_id}' that does not exist."
                 )
             for resource, amount in resources.items():
-                more = amount - current.get(provider_id, {}).get(resource, 0)
-                stock = offer.inventories.get(resource)
-                if stock is None or more > stock.free or amount > stock.max_unit:
+                increase = amount - current.get(provider_id, {}).get(resource, 0)
+                inventory = provider.inventories.get(resource)
+                if inventory is None or increase > inventory.free or amount > inventory.max_unit:
                     raise Fault(
                         409,
                         "Unable to allocate inventory: Unable to create allocation for "
@@ -151,28 +151,28 @@ class Allocations:
     async def put(self, call: ApiRequest) -> None:
         """Replace a consumer's allocations."""
         call.allow()
-        name = call.variables["consumer_id"]
-        uuid(name, "consumer")
+        consumer_id = call.variables["consumer_id"]
+        uuid(consumer_id, "consumer")
         async with self._database.write() as db:
-            await self._replace(db, call, name, call.body)
+            await self._replace(db, call, consumer_id, call.body)
 
     async def post(self, call: ApiRequest) -> None:
         """Replace the allocations of several consumers atomically."""
         call.allow()
         async with self._database.write() as db:
-            for name, fields in call.body.items():
-                uuid(name, "consumer")
-                any_object(fields, name)
-                await self._replace(db, call, name, fields)
+            for consumer_id, fields in call.body.items():
+                uuid(consumer_id, "consumer")
+                any_object(fields, consumer_id)
+                await self._replace(db, call, consumer_id, fields)
 
     async def delete(self, call: ApiRequest) -> None:
         """Release all of a consumer's allocations."""
         call.allow()
-        name = call.variables["consumer_id"]
+        consumer_id = call.variables["consumer_id"]
         async with self._database.write() as db:
-            if not await claims.get_allocations(db, name):
-                raise Fault(404, f"No allocations for consumer '{name[:80]}'")
-            await claims.release(db, self._service, name)
+            if not await claims.get_allocations(db, consumer_id):
+                raise Fault(404, f"No allocations for consumer '{consumer_id[:80]}'")
+            await claims.release(db, self._service, consumer_id)
 
     async def candidates(self, call: ApiRequest) -> dict[str, Any]:
         """List the allocation candidates for a request."""
@@ -185,14 +185,14 @@ class Allocations:
             raise bad_request("Invalid query string parameters: group_policy")
         limit = call.query.limit()
         async with self._database.read() as db:
-            provider_offers = await load_provider_summaries(db)
-        matches = candidates(provider_offers, groups, isolate=policy == "isolate")
+            providers = await load_provider_summaries(db)
+        matches = candidates(providers, groups, isolate=policy == "isolate")
         matches = matches if limit is None else matches[: max(1, limit)]
         roots = {candidate.root_id for candidate in matches}
         summaries = {
-            offer.id: self._summary(call, offer, groups)
-            for offer in provider_offers
-            if offer.root_id in roots
+            provider.id: self._summary(call, provider, groups)
+            for provider in providers
+            if provider.root_id in roots
         }
         if call.microversion < (1, 29):
             used = {name for candidate in matches for name in candidate.amounts}
@@ -217,22 +217,22 @@ class Allocations:
         }
 
     def _summary(
-        self, call: ApiRequest, offer: ProviderSummary, groups: list[Group]
+        self, call: ApiRequest, provider: ProviderSummary, groups: list[Group]
     ) -> dict[str, Any]:
         requested_classes = {name for group in groups for name in group.resources}
         resources = {
             name: {
-                "capacity": int((stock.total - stock.reserved) * stock.ratio),
-                "used": stock.used,
+                "capacity": int((inventory.total - inventory.reserved) * inventory.ratio),
+                "used": inventory.used,
             }
-            for name, stock in offer.inventories.items()
+            for name, inventory in provider.inventories.items()
             if call.microversion >= (1, 27) or name in requested_classes
         }
         body: dict[str, Any] = {"resources": resources}
         if call.microversion >= (1, 17):
-            body["traits"] = sorted(offer.traits)
+            body["traits"] = sorted(provider.traits)
         if call.microversion >= (1, 29):
-            body |= {"parent_provider_uuid": offer.parent_id, "root_provider_uuid": offer.root_id}
+            body |= {"parent_provider_uuid": provider.parent_id, "root_provider_uuid": provider.root_id}
         return body
 
     async def usages(self, call: ApiRequest) -> dict[str, Any]:

@@ -27,19 +27,19 @@ class Names:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single, rule = (
+        base_path, item_path, rule = (
             "/resource_classes",
             "/resource_classes/{name}",
             "placement:resource_classes",
         )
         traits, trait_path, trait_rule = "/traits", "/traits/{name}", "placement:traits"
-        new = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
+        create_schema = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
         return [
-            Route("GET", top, f"{rule}:list", self.classes, since=(1, 2)),
-            Route("POST", top, f"{rule}:create", self.add_class, 201, new, (1, 2)),
-            Route("GET", single, f"{rule}:show", self.show_class, since=(1, 2)),
-            Route("PUT", single, f"{rule}:update", self.ensure_class, 201, since=(1, 7)),
-            Route("DELETE", single, f"{rule}:delete", self.delete_class, 204, since=(1, 2)),
+            Route("GET", base_path, f"{rule}:list", self.classes, since=(1, 2)),
+            Route("POST", base_path, f"{rule}:create", self.add_class, 201, create_schema, (1, 2)),
+            Route("GET", item_path, f"{rule}:show", self.show_class, since=(1, 2)),
+            Route("PUT", item_path, f"{rule}:update", self.ensure_class, 201, since=(1, 7)),
+            Route("DELETE", item_path, f"{rule}:delete", self.delete_class, 204, since=(1, 2)),
             Route("GET", traits, f"{trait_rule}:list", self.traits, since=(1, 6)),
             Route("GET", trait_path, f"{trait_rule}:show", self.check_trait, 204, since=(1, 6)),
             Route("PUT", trait_path, f"{trait_rule}:update", self.ensure_trait, 201, since=(1, 6)),
@@ -101,9 +101,9 @@ class Names:
         name = call.variables["name"]
         if name in CLASSES:
             raise bad_request("A standard class cannot be changed.")
-        new = await self._ensure(tables.resource_class, name)
+        created = await self._ensure(tables.resource_class, name)
         return ApiResponse(
-            None, 201 if new else 204, (("Location", call.url("resource_classes", name)),)
+            None, 201 if created else 204, (("Location", call.url("resource_classes", name)),)
         )
 
     async def delete_class(self, call: ApiRequest) -> None:
@@ -153,8 +153,8 @@ class Names:
         """Create a custom trait unless it already exists."""
         call.allow()
         name = call.variables["name"]
-        new = await self._ensure(tables.trait, name)
-        return ApiResponse(None, 201 if new else 204, (("Location", call.url("traits", name)),))
+        created = await self._ensure(tables.trait, name)
+        return ApiResponse(None, 201 if created else 204, (("Location", call.url("traits", name)),))
 
     async def delete_trait(self, call: ApiRequest) -> None:
         """Delete a custom trait that no provider has."""

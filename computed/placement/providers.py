@@ -78,11 +78,11 @@ SET_TRAITS = ObjectSchema(
 FIELDS = ("total", "reserved", "min_unit", "max_unit", "step_size", "allocation_ratio")
 
 
-async def get_provider(db: Connection, name: str) -> Row:
+async def get_provider(db: Connection, provider_id: str) -> Row:
     """Return a resource provider row, or raise Fault 404."""
-    row = await rows.by_id(db, tables.provider, name)
+    row = await rows.by_id(db, tables.provider, provider_id)
     if row is None:
-        raise Fault(404, f"No resource provider with uuid {name[:80]} found")
+        raise Fault(404, f"No resource provider with uuid {provider_id[:80]} found")
     return row
 
 
@@ -120,19 +120,19 @@ class Providers:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, single = "/resource_providers", "/resource_providers/{provider_id}"
+        base_path, item_path = "/resource_providers", "/resource_providers/{provider_id}"
         inventories_path, inventory_path = (
-            f"{single}/inventories",
-            f"{single}/inventories/{{class_name}}",
+            f"{item_path}/inventories",
+            f"{item_path}/inventories/{{class_name}}",
         )
-        rule, traits = f"{RULE}:inventories", f"{single}/traits"
-        groups = f"{single}/aggregates"
+        rule, traits = f"{RULE}:inventories", f"{item_path}/traits"
+        aggregates_path = f"{item_path}/aggregates"
         return [
-            Route("GET", top, f"{RULE}:list", self.list),
-            Route("POST", top, f"{RULE}:create", self.create, 201, CREATE),
-            Route("GET", single, f"{RULE}:show", self.show),
-            Route("PUT", single, f"{RULE}:update", self.update, 200, UPDATE),
-            Route("DELETE", single, f"{RULE}:delete", self.delete, 204),
+            Route("GET", base_path, f"{RULE}:list", self.list),
+            Route("POST", base_path, f"{RULE}:create", self.create, 201, CREATE),
+            Route("GET", item_path, f"{RULE}:show", self.show),
+            Route("PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE),
+            Route("DELETE", item_path, f"{RULE}:delete", self.delete, 204),
             Route("GET", inventories_path, f"{rule}:list", self.inventories),
             Route(
                 "PUT", inventories_path, f"{rule}:update", self.set_inventories, 200, INVENTORIES
@@ -144,13 +144,13 @@ class Providers:
             Route("GET", inventory_path, f"{rule}:show", self.inventory),
             Route("PUT", inventory_path, f"{rule}:update", self.set_inventory, 200, ONE_INVENTORY),
             Route("DELETE", inventory_path, f"{rule}:delete", self.remove_inventory, 204),
-            Route("GET", f"{single}/usages", f"{RULE}:usages", self.usages),
-            Route("GET", f"{single}/allocations", f"{RULE}:allocations:list", self.allocations),
+            Route("GET", f"{item_path}/usages", f"{RULE}:usages", self.usages),
+            Route("GET", f"{item_path}/allocations", f"{RULE}:allocations:list", self.allocations),
             Route("GET", traits, f"{RULE}:traits:list", self.traits, since=(1, 6)),
             Route("PUT", traits, f"{RULE}:traits:update", self.set_traits, 200, SET_TRAITS, (1, 6)),
             Route("DELETE", traits, f"{RULE}:traits:delete", self.clear_traits, 204, since=(1, 6)),
-            Route("GET", groups, f"{RULE}:aggregates:list", self.aggregates, since=(1, 1)),
-            Route("PUT", groups, f"{RULE}:aggregates:update", self.set_aggregates, since=(1, 1)),
+            Route("GET", aggregates_path, f"{RULE}:aggregates:list", self.aggregates, since=(1, 1)),
+            Route("PUT", aggregates_path, f"{RULE}:aggregates:update", self.set_aggregates, since=(1, 1)),
         ]
 
     def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
@@ -174,10 +174,10 @@ class Providers:
     async def _bump(self, db: Connection, row: Row, expected: int | None = None) -> int:
         """Increment a provider's generation and return it; raise Fault 409 if stale."""
         check_generation(row, expected)
-        new: int = row["generation"] + 1
-        changes = {"generation": new, "updated_us": self._service.now_us()}
+        generation: int = row["generation"] + 1
+        changes = {"generation": generation, "updated_us": self._service.now_us()}
         await rows.update(db, tables.provider, row["id"], changes)
-        return new
+        return generation
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the providers that match the query's filters."""
@@ -204,11 +204,11 @@ class Providers:
         groups = groups_of(call, numbered=False)
         if not groups:
             return True
-        offer = await load_provider_summary(db, row)
+        provider = await load_provider_summary(db, row)
 
         group = groups[0]
-        return matches_group(offer, group) and all(
-            can_allocate(offer, name, amount) for name, amount in group.resources.items()
+        return matches_group(provider, group) and all(
+            can_allocate(provider, name, amount) for name, amount in group.resources.items()
         )
 
     async def create(self, call: ApiRequest) -> ApiResponse:
@@ -220,22 +220,22 @@ class Providers:
                 "Additional properties are not allowed ('parent_provider_uuid' was unexpected)"
             )
         parent_id = fields.get("parent_provider_uuid")
-        name = fields.get("uuid") or self._service.new_id()
+        provider_id = fields.get("uuid") or self._service.new_id()
         async with self._database.write() as db:
-            root_id = name
+            root_id = provider_id
             if parent_id:
                 parent = await rows.by_id(db, table, parent_id)
-                if parent is None or parent_id == name:
+                if parent is None or parent_id == provider_id:
                     raise bad_request("parent provider does not exist")
                 root_id = parent["root_id"]
-            if await rows.count(db, table, (table.c.name == fields["name"]) | (table.c.id == name)):
+            if await rows.count(db, table, (table.c.name == fields["name"]) | (table.c.id == provider_id)):
                 raise CodedFault(
                     409,
                     f"Conflicting resource provider name: {fields['name']} already exists.",
                     DUPLICATE,
                 )
             row = {
-                "id": name,
+                "id": provider_id,
                 "name": fields["name"],
                 "generation": 0,
                 "parent_id": parent_id,
@@ -244,10 +244,10 @@ class Providers:
                 "updated_us": now_us,
             }
             await rows.insert(db, table, row)
-        where = (("Location", call.url("resource_providers", name)),)
+        headers = (("Location", call.url("resource_providers", provider_id)),)
         if call.microversion >= (1, 20):
-            return ApiResponse(self._render(call, row), 200, where)
-        return ApiResponse(None, 201, where)
+            return ApiResponse(self._render(call, row), 200, headers)
+        return ApiResponse(None, 201, headers)
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
         call.allow()
@@ -265,8 +265,8 @@ class Providers:
             parent_id = fields.get("parent_provider_uuid", row["parent_id"])
             if parent_id != row["parent_id"]:
                 raise Fault(501, "Moving a provider to another parent is not supported.")
-            same = (table.c.name == fields["name"], table.c.id != row["id"])
-            if await rows.count(db, table, *same):
+            conditions = (table.c.name == fields["name"], table.c.id != row["id"])
+            if await rows.count(db, table, *conditions):
                 raise CodedFault(
                     409,
                     f"Conflicting resource provider name: {fields['name']} already exists.",
@@ -280,8 +280,8 @@ class Providers:
         table = tables.provider
         async with self._database.write() as db:
             row = await self._row(db, call)
-            used = tables.allocation
-            if await rows.count(db, used, used.c.provider_id == row["id"]):
+            allocations = tables.allocation
+            if await rows.count(db, allocations, allocations.c.provider_id == row["id"]):
                 raise CodedFault(
                     409,
                     f"Unable to delete resource provider {row['id']}: Resource provider has "
@@ -355,23 +355,23 @@ class Providers:
             if name in current:
                 await rows.update(db, tables.inventory, current[name]["id"], columns)
             else:
-                fresh = {
+                new_row = {
                     "id": self._service.new_id(),
                     "provider_id": row["id"],
                     "resource_class": name,
                     "used": 0,
                 }
-                await rows.insert(db, tables.inventory, {**fresh, **columns})
+                await rows.insert(db, tables.inventory, {**new_row, **columns})
 
     def _columns(self, call: ApiRequest, name: str, fields: Row) -> Row:
         ObjectSchema(INVENTORY, ["total"], more=False)(fields, f"inventories.{name}")
         reserved = fields.get("reserved", 0)
-        above = (
+        reserved_too_large = (
             reserved > fields["total"]
             if call.microversion >= (1, 26)
             else reserved >= fields["total"]
         )
-        if above:
+        if reserved_too_large:
             raise bad_request(f"Invalid inventory for '{name}': the reserved value is too large.")
         return {
             "total": fields["total"],
@@ -415,8 +415,8 @@ class Providers:
                 key: render_inventory(inventory_row) for key, inventory_row in current.items()
             } | {name: fields}
             await self._put(db, call, row, desired)
-            now = (await self._inventories_by_class(db, row["id"]))[name]
-        return {**render_inventory(now), "resource_provider_generation": generation}
+            stored = (await self._inventories_by_class(db, row["id"]))[name]
+        return {**render_inventory(stored), "resource_provider_generation": generation}
 
     async def add_inventory(self, call: ApiRequest) -> dict[str, Any]:
         """Add an inventory of one resource class."""
@@ -535,25 +535,25 @@ class Providers:
     async def set_aggregates(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a provider's aggregates; before 1.19 the body is a plain list."""
         payload = json_of(call)
-        new = call.microversion >= (1, 19)
-        if new:
-            shape = {
+        has_generation = call.microversion >= (1, 19)
+        if has_generation:
+            schema = {
                 "aggregates": array(uuid, unique=True),
                 "resource_provider_generation": GENERATION,
             }
-            ObjectSchema(shape, list(shape), more=False)(payload, "")
-        aggregate_ids = payload["aggregates"] if new else payload
+            ObjectSchema(schema, list(schema), more=False)(payload, "")
+        aggregate_ids = payload["aggregates"] if has_generation else payload
         array(uuid, unique=True)(aggregate_ids, "aggregates")
         table = tables.provider_aggregate
         async with self._database.write() as db:
             row = await self._row(db, call)
             generation = row["generation"]
-            if new:
+            if has_generation:
                 generation = await self._bump(db, row, payload["resource_provider_generation"])
             await rows.delete(db, table, table.c.provider_id == row["id"])
             for name in aggregate_ids:
                 await rows.insert(db, table, {"provider_id": row["id"], "aggregate_id": name})
         body: dict[str, Any] = {"aggregates": sorted(aggregate_ids)}
-        if new:
+        if has_generation:
             body["resource_provider_generation"] = generation
         return body

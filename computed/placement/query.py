@@ -102,9 +102,9 @@ def groups_of(call: ApiRequest, *, numbered: bool = True) -> list[Group]:
             group["required"] += required
             group["forbidden"] |= forbidden
         elif match[1] == "member_of":
-            any_of_sets, refused = _member_of(value)
+            any_of_sets, forbidden_aggregates = _member_of(value)
             group["of"] += any_of_sets
-            group["not"] |= refused
+            group["not"] |= forbidden_aggregates
         else:
             group["tree"] = value if numbered else ""
     return [
@@ -132,18 +132,18 @@ async def load_provider_summaries(db: Connection, only: str = "") -> list[Provid
     def where(column: sa.Column[Any]) -> list[sa.ColumnElement[bool]]:
         return [column == only] if only else []
 
-    inventory, traits, groups = tables.inventory, tables.provider_trait, tables.provider_aggregate
+    inventory, traits, aggregates = tables.inventory, tables.provider_trait, tables.provider_aggregate
     inventories: dict[str, list[Row]] = {}
     for record in await rows.fetch_all(
         db, sa.select(inventory).where(*where(inventory.c.provider_id))
     ):
         inventories.setdefault(record["provider_id"], []).append(record)
-    able: dict[str, set[str]] = {}
+    traits_by_provider: dict[str, set[str]] = {}
     for record in await rows.fetch_all(db, sa.select(traits).where(*where(traits.c.provider_id))):
-        able.setdefault(record["provider_id"], set()).add(record["trait"])
-    member: dict[str, set[str]] = {}
-    for record in await rows.fetch_all(db, sa.select(groups).where(*where(groups.c.provider_id))):
-        member.setdefault(record["provider_id"], set()).add(record["aggregate_id"])
+        traits_by_provider.setdefault(record["provider_id"], set()).add(record["trait"])
+    aggregates_by_provider: dict[str, set[str]] = {}
+    for record in await rows.fetch_all(db, sa.select(aggregates).where(*where(aggregates.c.provider_id))):
+        aggregates_by_provider.setdefault(record["provider_id"], set()).add(record["aggregate_id"])
     table = tables.provider
     return [
         ProviderSummary(
@@ -168,8 +168,8 @@ async def load_provider_summaries(db: Connection, only: str = "") -> list[Provid
                 inventory_row["resource_class"]: inventory_row["step_size"]
                 for inventory_row in inventories.get(row["id"], ())
             },
-            frozenset(able.get(row["id"], ())),
-            frozenset(member.get(row["id"], ())),
+            frozenset(traits_by_provider.get(row["id"], ())),
+            frozenset(aggregates_by_provider.get(row["id"], ())),
         )
         for row in await rows.fetch_all(db, sa.select(table).where(*where(table.c.id)))
     ]

@@ -78,8 +78,8 @@ class SchedulingResult(NamedTuple):
         if not self.reasons:
             return "No valid host was found. There is no host."
         details = "; ".join(f"{host}: {reason}" for host, _, reason in self.reasons[:5])
-        more = len(self.reasons) - 5
-        return f"No valid host was found. {details}" + (f"; and {more} more" if more > 0 else "")
+        omitted = len(self.reasons) - 5
+        return f"No valid host was found. {details}" + (f"; and {omitted} more" if omitted > 0 else "")
 
 
 Filter = Callable[[HostView, RequestSpec], str]
@@ -117,15 +117,15 @@ def has_capacity(host: HostView, spec: RequestSpec) -> str:
 
     Disk space is not checked, because disks are in shared storage.
     """
-    short: list[str] = []
+    shortages: list[str] = []
     for name, unit in UNITS.items():
         requested = spec.resources.get(name, 0)
-        stock = host.inventories.get(name, EMPTY_INVENTORY)
-        if requested > stock.max_unit:
-            short.append(f"{requested} {unit} exceed the host's per-server maximum")
-        elif requested > stock.free:
-            short.append(f"{unit} short by {requested - stock.free}")
-    return ", ".join(short)
+        inventory = host.inventories.get(name, EMPTY_INVENTORY)
+        if requested > inventory.max_unit:
+            shortages.append(f"{requested} {unit} exceed the host's per-server maximum")
+        elif requested > inventory.free:
+            shortages.append(f"{unit} short by {requested - inventory.free}")
+    return ", ".join(shortages)
 
 
 def has_traits(host: HostView, spec: RequestSpec) -> str:
@@ -172,11 +172,11 @@ def matches_image_hypervisor(host: HostView, spec: RequestSpec) -> str:
 
 def satisfies_group_policy(host: HostView, spec: RequestSpec) -> str:
     """Reject a host that violates the server group's affinity or anti-affinity."""
-    here = spec.group_hosts.get(host.name, 0)
-    if spec.policy == "affinity" and spec.group_hosts and not here:
+    members_on_host = spec.group_hosts.get(host.name, 0)
+    if spec.policy == "affinity" and spec.group_hosts and not members_on_host:
         return f"the server's affinity group is on {', '.join(sorted(spec.group_hosts))}"
-    if spec.policy == "anti-affinity" and here >= spec.group_max_per_host:
-        return f"it already runs {here} of the servers in the anti-affinity group"
+    if spec.policy == "anti-affinity" and members_on_host >= spec.group_max_per_host:
+        return f"it already runs {members_on_host} of the servers in the anti-affinity group"
     return ""
 
 
@@ -208,7 +208,7 @@ def filters_of(spec: RequestSpec) -> dict[str, Filter]:
 
     Most requests need only the liveness and capacity filters.
     """
-    idle = {
+    not_needed = {
         "host": not spec.host,
         "excluded": not spec.excluded,
         "zone": not spec.zone,
@@ -218,7 +218,7 @@ def filters_of(spec: RequestSpec) -> dict[str, Filter]:
         "group": not spec.policy,
         "hints": not (spec.same_host or spec.different_host),
     }
-    return {name: check for name, check in FILTERS.items() if not idle.get(name)}
+    return {name: check for name, check in FILTERS.items() if not not_needed.get(name)}
 
 
 def weight(host: HostView, spec: RequestSpec) -> float:
@@ -228,9 +228,9 @@ def weight(host: HostView, spec: RequestSpec) -> float:
     """
     score = 0.0
     for name in UNITS:
-        stock = host.inventories.get(name)
-        if stock is not None and stock.total:
-            score += stock.free / (stock.total * stock.ratio)
+        inventory = host.inventories.get(name)
+        if inventory is not None and inventory.total:
+            score += inventory.free / (inventory.total * inventory.ratio)
     sign = SOFT.get(spec.policy, 0)
     return score + 10 * sign * spec.group_hosts.get(host.name, 0)
 
@@ -247,10 +247,10 @@ def choose(hosts: Sequence[HostView], spec: RequestSpec) -> SchedulingResult:
                 reasons.append((host.name, name, reason))
                 break
         else:
-            weighed = weight(host, spec)
-            reasons.append((host.name, "weight", f"{weighed:.3f}"))
-            if best is None or (-weighed, host.name) < (-best[0], best[1].name):
-                best = (weighed, host)
+            score = weight(host, spec)
+            reasons.append((host.name, "weight", f"{score:.3f}"))
+            if best is None or (-score, host.name) < (-best[0], best[1].name):
+                best = (score, host)
     return SchedulingResult(best[1] if best else None, tuple(reasons))
 
 

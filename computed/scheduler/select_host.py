@@ -22,8 +22,8 @@ async def build_request_spec(
 ) -> RequestSpec:
     """Return a server's scheduling requirements, including hints and group policy."""
     flavor, properties = server["flavor"], server["image"].get("properties", {})
-    needs = filters.parse_requirements(flavor["extra_specs"], properties)
-    spec = needs._replace(
+    requirements = filters.parse_requirements(flavor["extra_specs"], properties)
+    spec = requirements._replace(
         resources=filters.resources_of(flavor, local_disk=bool(server["image_id"])),
         zone=server["pinned_zone"] or "",
         host=host,
@@ -53,14 +53,14 @@ async def _with_group(db: Connection, server: Row, spec: RequestSpec) -> Request
     if group is None:
         return spec
     table = servers.TABLE
-    same = (table.c.group_id == group["id"], table.c.deleted_us == 0, table.c.id != server["id"])
+    conditions = (table.c.group_id == group["id"], table.c.deleted_us == 0, table.c.id != server["id"])
     members_by_host: dict[str, int] = {}
-    for row in await rows.fetch_all(db, sa.select(table.c.host).where(*same)):
+    for row in await rows.fetch_all(db, sa.select(table.c.host).where(*conditions)):
         if row["host"]:
             members_by_host[row["host"]] = members_by_host.get(row["host"], 0) + 1
-    most = int(group["rules"].get("max_server_per_host", 1))
+    max_per_host = int(group["rules"].get("max_server_per_host", 1))
     return spec._replace(
-        policy=group["policy"], group_hosts=members_by_host, group_max_per_host=most
+        policy=group["policy"], group_hosts=members_by_host, group_max_per_host=max_per_host
     )
 
 
@@ -68,30 +68,30 @@ async def select_and_claim(
     db: Connection, service: Service, server: Row, spec: RequestSpec
 ) -> SchedulingResult:
     """Select a host, claim the server's resources on it and store the result."""
-    verdict = filters.choose(await hosts.views(db, service, spec), spec)
-    await record_result(db, service, server["id"], verdict)
-    if verdict.host is not None:
+    result = filters.choose(await hosts.views(db, service, spec), spec)
+    await record_result(db, service, server["id"], result)
+    if result.host is not None:
         owner = {"project_id": server["project_id"], "user_id": server["user_id"]}
-        amounts = {verdict.host.id: dict(spec.resources)}
+        amounts = {result.host.id: dict(spec.resources)}
         await claims.put(db, service, server["id"], amounts, owner={**owner, "kind": "INSTANCE"})
-    return verdict
+    return result
 
 
 STORED_REASONS_MAX = 200
 
 
 async def record_result(
-    db: Connection, service: Service, server_id: str, verdict: SchedulingResult
+    db: Connection, service: Service, server_id: str, result: SchedulingResult
 ) -> None:
     """Store the scheduler's result and reasons for a server."""
     table = tables.scheduling_result
     await rows.delete(db, table, table.c.id == server_id)
-    refused = [reason for reason in verdict.reasons if reason[1] != "weight"]
-    weighed = [reason for reason in verdict.reasons if reason[1] == "weight"]
+    rejections = [reason for reason in result.reasons if reason[1] != "weight"]
+    weights = [reason for reason in result.reasons if reason[1] == "weight"]
     row = {
         "id": server_id,
-        "reasons": [list(reason) for reason in (weighed + refused)[:STORED_REASONS_MAX]],
-        "host": verdict.host.name if verdict.host else None,
+        "reasons": [list(reason) for reason in (weights + rejections)[:STORED_REASONS_MAX]],
+        "host": result.host.name if result.host else None,
         "created_us": service.now_us(),
     }
     await rows.insert(db, table, row)

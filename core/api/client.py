@@ -97,16 +97,16 @@ class Client:
             Unavailable: The server is unreachable, times out or sends an incomplete response.
         """
         data = b"" if body is None else body
-        sent = {"Host": self._authority, "Connection": "close", **(headers or {})}
+        request_headers = {"Host": self._authority, "Connection": "close", **(headers or {})}
         if not isinstance(data, bytes):
             data = msgspec.json.encode(data)
-            sent.setdefault("Content-Type", "application/json")
+            request_headers.setdefault("Content-Type", "application/json")
         if data or method not in {"GET", "HEAD", "DELETE"}:
-            sent["Content-Length"] = str(len(data))
+            request_headers["Content-Length"] = str(len(data))
         head = f"{method} {self._path}{path} HTTP/1.1\r\n" + "".join(
-            f"{name}: {value}\r\n" for name, value in sent.items()
+            f"{name}: {value}\r\n" for name, value in request_headers.items()
         )
-        if not head.count("\n") == head.count("\r") == len(sent) + 1:
+        if not head.count("\n") == head.count("\r") == len(request_headers) + 1:
             raise ValueError("a request path or header contains a line break")
         try:
             async with (

@@ -76,13 +76,13 @@ class RequestContext:
 
         Results are cached per request, because lists check the same rule for each row.
         """
-        about = f"{rule} {of!r} {target!r}"
-        is_allowed = self._judged.get(about)
+        cache_key = f"{rule} {of!r} {target!r}"
+        is_allowed = self._judged.get(cache_key)
         if is_allowed is None:
             facts = {**self.variables, "target": dict(target), **of}
             is_allowed = self._policy.allows(rule, self.identity, facts)
             if len(self._judged) < JUDGED_MAX:
-                self._judged[about] = is_allowed
+                self._judged[cache_key] = is_allowed
         return is_allowed
 
     def allow(

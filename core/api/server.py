@@ -91,8 +91,8 @@ class ApiConnection(Connection):
         if not self._protocol.connected:
             self._protocol.connection_made(self._transport)
         content = self._content
-        all_came = (content is None or content.is_eof()) and not self._queued
-        if self._between and all_came and not self.busy:
+        body_complete = (content is None or content.is_eof()) and not self._queued
+        if self._between and body_complete and not self.busy:
             self._between = False
             self._arm(limits.HEADER_TIMEOUT_S)
             data = ascii_request_line(data)
@@ -124,10 +124,10 @@ class ApiConnection(Connection):
         self._lost = self._waiting = True
         self._pass_body()
         self._protocol.connection_lost(exc)
-        turns, self._turns = self._turns, None
-        if turns is not None and not self.busy:
+        request_loop, self._turns = self._turns, None
+        if request_loop is not None and not self.busy:
             # Otherwise the task keeps waiting, untracked, for the rest of a rejected body.
-            turns.cancel()
+            request_loop.cancel()
         super().connection_lost(exc)
 
     def pause_writing(self) -> None:

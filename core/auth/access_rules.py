@@ -83,8 +83,8 @@ class PathPattern:
         across, repeated = self._across, self._across | self._within
         live = 1 | (across & 1) << 1
         for char in path:
-            fitting = across if char == "/" else repeated
-            matched = live & (fitting | self._chars.get(char, 0))
+            wildcards = across if char == "/" else repeated
+            matched = live & (wildcards | self._chars.get(char, 0))
             if not matched:
                 return False
             live = matched << 1 | matched & repeated

@@ -44,15 +44,15 @@ def headers_for(
     account: Account, method: str, host: str, path: str, *, query: str, body: bytes, now_us: int
 ) -> dict[str, str]:
     """Return the headers that authenticate a request as the account."""
-    moment, scope = _scope_of(account, now_us)
+    timestamp, scope = _scope_of(account, now_us)
     digest = hashlib.sha256(body).hexdigest()
-    lines = f"host:{host}\nx-amz-content-sha256:{digest}\nx-amz-date:{moment}\n"
+    lines = f"host:{host}\nx-amz-content-sha256:{digest}\nx-amz-date:{timestamp}\n"
     canonical = f"{method}\n{path}\n{query}\n{lines}\n{SIGNED}\n{digest}"
-    signature = _sign(account, moment, scope, canonical)
+    signature = _sign(account, timestamp, scope, canonical)
     credential = f"Credential={account.access_key}/{scope}"
     return {
         "x-amz-content-sha256": digest,
-        "x-amz-date": moment,
+        "x-amz-date": timestamp,
         "Authorization": f"{ALGORITHM} {credential}, SignedHeaders={SIGNED}, Signature={signature}",
     }
 
@@ -71,13 +71,13 @@ def signed_url(
 
     `site` has the form SCHEME://HOST[:PORT].
     """
-    moment, scope = _scope_of(account, now_us)
+    timestamp, scope = _scope_of(account, now_us)
     pairs = query_of(
         query
         | {
             "X-Amz-Algorithm": ALGORITHM,
             "X-Amz-Credential": f"{account.access_key}/{scope}",
-            "X-Amz-Date": moment,
+            "X-Amz-Date": timestamp,
             "X-Amz-Expires": str(life_s),
             "X-Amz-SignedHeaders": "host",
         }
@@ -86,19 +86,19 @@ def signed_url(
     # Clients omit the default port.
     host = host.removesuffix(":443" if scheme == "https" else ":80")
     canonical = f"{method}\n{path}\n{pairs}\nhost:{host}\n\nhost\nUNSIGNED-PAYLOAD"
-    signature = _sign(account, moment, scope, canonical)
+    signature = _sign(account, timestamp, scope, canonical)
     return f"{site}{path}?{pairs}&X-Amz-Signature={signature}"
 
 
 def _scope_of(account: Account, now_us: int) -> tuple[str, str]:
     """Return the signature's timestamp and credential scope."""
-    moment = datetime.fromtimestamp(now_us // 1_000_000, UTC).strftime("%Y%m%dT%H%M%SZ")
-    return moment, f"{moment[:8]}/{account.region}/s3/aws4_request"
+    timestamp = datetime.fromtimestamp(now_us // 1_000_000, UTC).strftime("%Y%m%dT%H%M%SZ")
+    return timestamp, f"{timestamp[:8]}/{account.region}/s3/aws4_request"
 
 
-def _sign(account: Account, moment: str, scope: str, canonical: str) -> str:
+def _sign(account: Account, timestamp: str, scope: str, canonical: str) -> str:
     hashed = hashlib.sha256(canonical.encode()).hexdigest()
     key = f"AWS4{account.secret_key}".encode()
     for part in scope.split("/"):
         key = hmac.digest(key, part.encode(), "sha256")
-    return hmac.digest(key, f"{ALGORITHM}\n{moment}\n{scope}\n{hashed}".encode(), "sha256").hex()
+    return hmac.digest(key, f"{ALGORITHM}\n{timestamp}\n{scope}\n{hashed}".encode(), "sha256").hex()

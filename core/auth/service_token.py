@@ -90,15 +90,15 @@ class ServiceIdentity:
         self._generation = self._keyring.generation
         return self._token
 
-    def sealed(self, identity: Identity, lasts_us: int = LASTS_US) -> str:
-        """Issue a token for `identity` that is valid from now for `lasts_us`.
+    def sealed(self, identity: Identity, lifetime_us: int = LASTS_US) -> str:
+        """Issue a token for `identity` that is valid from now for `lifetime_us`.
 
         Raises:
             Unavailable: There are no token keys yet.
         """
-        return self._sealed(identity, self._env.wall_us(), lasts_us)
+        return self._sealed(identity, self._env.wall_us(), lifetime_us)
 
-    def _sealed(self, identity: Identity, now_us: int, lasts_us: int = LASTS_US) -> str:
+    def _sealed(self, identity: Identity, now_us: int, lifetime_us: int = LASTS_US) -> str:
         key = self._keyring.primary
         if key is None:
             raise Unavailable("NoKeys", "there are no token keys yet")
@@ -106,7 +106,7 @@ class ServiceIdentity:
             identity,
             methods=("token",),
             issued_us=now_us,
-            expires_us=now_us + lasts_us,
+            expires_us=now_us + lifetime_us,
             audit_ids=(audit_text(self._env.random_bytes(16)),),
         )
         return seal(key, self._env.random_bytes(NONCE_BYTES), token)

@@ -143,10 +143,10 @@ def seal(key: Key, nonce: bytes, identity: Identity, prefix: str = PREFIX) -> st
         identity.project_name,
         _pack(identity.trustor_id) if identity.trustor_id else b"",
     )
-    sealed = (
+    encrypted = (
         key.print + nonce + key.cipher.encrypt(nonce, _encoder.encode(payload), prefix.encode())
     )
-    return prefix + base64.urlsafe_b64encode(sealed).decode().rstrip("=")
+    return prefix + base64.urlsafe_b64encode(encrypted).decode().rstrip("=")
 
 
 def unseal(keys: Mapping[bytes, Key], token: str, prefix: str = PREFIX) -> Identity:
@@ -159,18 +159,18 @@ def unseal(keys: Mapping[bytes, Key], token: str, prefix: str = PREFIX) -> Ident
         raise Refused("BadToken", "this is not a token")
     text = token[len(prefix) :]
     try:
-        sealed = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
+        encrypted = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
     except (binascii.Error, ValueError):
         raise Refused("BadToken", "the token is not base64") from None
-    if base64.urlsafe_b64encode(sealed).decode().rstrip("=") != text:
+    if base64.urlsafe_b64encode(encrypted).decode().rstrip("=") != text:
         raise Refused("BadToken", "the token is not in its canonical form")
-    key = keys.get(sealed[:PRINT_BYTES])
+    key = keys.get(encrypted[:PRINT_BYTES])
     if key is None:
         raise Refused("UnknownKey", "the token's key is not known")
-    nonce = sealed[PRINT_BYTES : PRINT_BYTES + NONCE_BYTES]
+    nonce = encrypted[PRINT_BYTES : PRINT_BYTES + NONCE_BYTES]
     try:
         payload = _decoder.decode(
-            key.cipher.decrypt(nonce, sealed[PRINT_BYTES + NONCE_BYTES :], prefix.encode())
+            key.cipher.decrypt(nonce, encrypted[PRINT_BYTES + NONCE_BYTES :], prefix.encode())
         )
     except (InvalidTag, ValueError, msgspec.DecodeError):
         raise Refused("BadToken", "the token failed verification") from None

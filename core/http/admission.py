@@ -23,9 +23,9 @@ PAUSE_S = 0.1  # Pause after a search that found nothing to evict.
 SITE_PREFIX = 64
 
 
-def has_share(own_count: int, used_count: int, most: int) -> bool:
+def has_share(own_count: int, used_count: int, limit: int) -> bool:
     """Return True if a client may take another slot: it holds fewer than remain free."""
-    return own_count < most - used_count
+    return own_count < limit - used_count
 
 
 class Visitor(Protocol):
@@ -64,8 +64,8 @@ def origin_of(address: str) -> str:
 class Admission(Generic[V]):
     """The set of a server's connections, limited to `most`."""
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, limit: int) -> None:
+        self._most = limit
         self._count = 0
         self._held: dict[str, set[V]] = {}
         self._vain_until = 0.0
@@ -87,11 +87,11 @@ class Admission(Generic[V]):
         self._count += 1
         if len(self._held[connection.origin]) <= self._most - self._count:
             return True
-        leaving = self._select_evictions(connection, now)
-        for other in leaving:
+        evicted = self._select_evictions(connection, now)
+        for other in evicted:
             self.discard(other)
             other.abort()
-        return bool(leaving)
+        return bool(evicted)
 
     def discard(self, connection: V) -> None:
         """Stop counting a connection, if it is still counted."""
@@ -106,17 +106,17 @@ class Admission(Generic[V]):
         newcomer_count = len(self._held[newcomer.origin])
         if now < self._vain_until and newcomer_count >= self._vain_held:
             return []
-        greediest, waiting = 0, list[tuple[float, V]]()
+        largest_count, waiting = 0, list[tuple[float, V]]()
         for connections in self._held.values():
-            if len(connections) < max(newcomer_count, greediest):
+            if len(connections) < max(newcomer_count, largest_count):
                 continue
             evictable = [
                 (due, connection)
                 for connection in connections
                 if connection is not newcomer and (due := connection.due()) < math.inf
             ]
-            if evictable and len(connections) > greediest:
-                greediest, waiting = len(connections), []
+            if evictable and len(connections) > largest_count:
+                largest_count, waiting = len(connections), []
             waiting += evictable
         if not waiting:
             self._vain_until, self._vain_held = now + PAUSE_S, newcomer_count

@@ -33,8 +33,8 @@ class Download(NamedTuple):
 class Fetcher:
     """A downloader that connects only to allowed addresses."""
 
-    def __init__(self, allowed: GuardedClient) -> None:
-        self._outside = allowed
+    def __init__(self, client: GuardedClient) -> None:
+        self._outside = client
 
     @contextlib.asynccontextmanager
     async def open(self, url: str) -> AsyncIterator[Download]:
@@ -44,11 +44,11 @@ class Fetcher:
             Refused: With code BadUrl, if a URL is invalid or not allowed.
             Unavailable: The server is unreachable or returns an unusable response.
         """
-        where = parse_url(url)
+        parsed_url = parse_url(url)
         for _ in range(REDIRECT_COUNT_MAX + 1):
-            async with self._outside.ask("GET", where, {}) as response:
+            async with self._outside.ask("GET", parsed_url, {}) as response:
                 if response.status in REDIRECTS:
-                    where = _next(where, response.headers.get("Location", ""))
+                    parsed_url = _next(parsed_url, response.headers.get("Location", ""))
                     continue
                 if response.status != 200:
                     raise Unavailable("BadAnswer", f"the server returned status {response.status}")
@@ -74,12 +74,12 @@ async def _paced(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         yield chunk
 
 
-def _next(where: ParsedUrl, location: str) -> ParsedUrl:
-    base = f"{where.scheme}://{where.authority}{where.target}"
+def _next(parsed_url: ParsedUrl, location: str) -> ParsedUrl:
+    base = f"{parsed_url.scheme}://{parsed_url.authority}{parsed_url.target}"
     try:
-        following = parse_url(urljoin(base, location))
+        redirect = parse_url(urljoin(base, location))
     except ValueError:
         raise refused("a redirect has an invalid location") from None
-    if where.tls and not following.tls:
+    if parsed_url.tls and not redirect.tls:
         raise refused("a redirect leads from https to http")
-    return following
+    return redirect

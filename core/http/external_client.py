@@ -178,7 +178,7 @@ class GuardedClient:
 
     @contextlib.asynccontextmanager
     async def ask(
-        self, method: str, where: ParsedUrl, headers: Mapping[str, str], body: bytes | None = None
+        self, method: str, parsed_url: ParsedUrl, headers: Mapping[str, str], body: bytes | None = None
     ) -> AsyncIterator[ClientResponse]:
         """Send a request and yield the response before its body is read.
 
@@ -186,12 +186,12 @@ class GuardedClient:
             Refused: With code BadUrl, if the address is not allowed.
             Unavailable: The request failed.
         """
-        *others, last = await self.resolve(where)
-        headers = {"Host": where.authority, **headers}
-        name = where.host if where.tls else None
+        *others, last = await self.resolve(parsed_url)
+        headers = {"Host": parsed_url.authority, **headers}
+        name = parsed_url.host if parsed_url.tls else None
         async with contextlib.AsyncExitStack() as stack:
             for address in (*others, last):
-                url = f"{where.scheme}://{where._replace(host=address).authority}{where.target}"
+                url = f"{parsed_url.scheme}://{parsed_url._replace(host=address).authority}{parsed_url.target}"
                 try:
                     pending_request = _request(method, url, headers, body, server_hostname=name)
                     # Limit the total time, since headers may trickle in or follow endless interim
@@ -205,7 +205,7 @@ class GuardedClient:
                         raise
             yield response
 
-    async def resolve(self, where: ParsedUrl) -> list[str]:
+    async def resolve(self, parsed_url: ParsedUrl) -> list[str]:
         """Resolve a URL's host and return its addresses after checking all of them.
 
         Raises:
@@ -216,11 +216,11 @@ class GuardedClient:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 address_info = await loop.getaddrinfo(
-                    where.host, where.port, type=socket.SOCK_STREAM
+                    parsed_url.host, parsed_url.port, type=socket.SOCK_STREAM
                 )
         except (OSError, UnicodeError, TimeoutError):
-            raise Unavailable("NoHost", f"the host {where.host} cannot be found") from None
+            raise Unavailable("NoHost", f"the host {parsed_url.host} cannot be found") from None
         addresses = list(dict.fromkeys(str(entry[4][0]) for entry in address_info))
         for address in addresses:
-            check(ipaddress.ip_address(address), where.port, self._allow, self._ports)
+            check(ipaddress.ip_address(address), parsed_url.port, self._allow, self._ports)
         return addresses

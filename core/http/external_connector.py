@@ -17,8 +17,8 @@ class Connector(aiohttp.TCPConnector):
 
     def __init__(self) -> None:
         super().__init__()
-        careful: type[ResponseHandler] = _Careful
-        self._factory = partial(careful, loop=self._loop)
+        handler_type: type[ResponseHandler] = _Careful
+        self._factory = partial(handler_type, loop=self._loop)
 
 
 class _Careful(ResponseHandler):

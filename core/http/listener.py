@@ -149,9 +149,9 @@ class Connection(asyncio.Protocol, ABC):
         """Return the server's handler, or an HTTPS redirect for untrusted plain HTTP."""
         if self._server.tls is None or self._tls is not None or self._transport is None:
             return self._server.handler
-        is_near = self._peer == _address_of(self._transport.get_extra_info("sockname"))
-        may = is_near or self._server.proxies.trusts(self._peer)
-        return self._server.handler if may else _lead_to_https
+        is_local = self._peer == _address_of(self._transport.get_extra_info("sockname"))
+        allowed = is_local or self._server.proxies.trusts(self._peer)
+        return self._server.handler if allowed else _lead_to_https
 
     @property
     def _changes(self) -> bool:
@@ -233,8 +233,8 @@ class Listener(ABC):
         self.handler = handler
         self.tls = tls
         self.proxies = proxies or TrustedProxies()
-        most = most_connections() if connections_max is None else connections_max
-        self.connections: Admission[Connection] = Admission(most)
+        limit = most_connections() if connections_max is None else connections_max
+        self.connections: Admission[Connection] = Admission(limit)
         self.draining = False
         self._servers: list[asyncio.Server] = []
         self._sweeper: asyncio.TimerHandle | None = None
@@ -353,9 +353,9 @@ def report_failure(request: Request, error: BaseException) -> None:
 async def _lead_to_https(request: Request) -> Response:
     """Redirect a plain HTTP request to HTTPS."""
     target = f"{request.path}?{request.query}" if request.query else request.path
-    where = request.site.replace("http:", "https:", 1) + target
+    location = request.site.replace("http:", "https:", 1) + target
     text = b"This server speaks HTTPS: begin its address with https://\n"
-    return Response(308, [("Location", where), ("Content-Type", "text/plain")], text)
+    return Response(308, [("Location", location), ("Content-Type", "text/plain")], text)
 
 
 async def close_body(body: object) -> None:

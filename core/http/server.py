@@ -141,8 +141,8 @@ class HttpConnection(Connection):
             self._refuse(405, "the method is not known")
         except httptools.HttpParserError as error:
             # A parser callback sets this when it rejects the request itself.
-            reason_given: tuple[int, str] | None = self._refusal
-            self._refuse(*(reason_given or (400, f"malformed request: {error}")))
+            parse_error: tuple[int, str] | None = self._refusal
+            self._refuse(*(parse_error or (400, f"malformed request: {error}")))
         self._barren += len(data)
         if self._barren > BARREN_BYTES_MAX and self._refusal is None:
             self._refuse(431, "the request headers are too large")

@@ -72,17 +72,17 @@ def refused(message: str) -> Refused:
     return Refused("BadUrl", message)
 
 
-def check_literal(where: ParsedUrl, allow: Iterable[Network], ports: Container[int]) -> None:
+def check_literal(parsed_url: ParsedUrl, allow: Iterable[Network], ports: Container[int]) -> None:
     """Check a URL whose host is `localhost` or an IP literal, without a DNS lookup.
 
     Raises:
         Refused: With code BadUrl, if the address or port is not allowed.
     """
-    if where.host.lower().rstrip(".") == "localhost":
-        check(ipaddress.ip_address("127.0.0.1"), where.port, allow, ports)
-    address = literal(where.host)
+    if parsed_url.host.lower().rstrip(".") == "localhost":
+        check(ipaddress.ip_address("127.0.0.1"), parsed_url.port, allow, ports)
+    address = literal(parsed_url.host)
     if address is not None:
-        check(address, where.port, allow, ports)
+        check(address, parsed_url.port, allow, ports)
 
 
 def literal(host: str) -> Address | None:

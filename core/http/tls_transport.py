@@ -29,9 +29,9 @@ SILENT_RECORDS_MAX = 1000
 class TlsTransport(asyncio.Transport):
     """Server-side TLS on top of another transport."""
 
-    def __init__(self, below: asyncio.Transport, context: ssl.SSLContext) -> None:
+    def __init__(self, transport: asyncio.Transport, context: ssl.SSLContext) -> None:
         super().__init__()
-        self._below = below
+        self._below = transport
         self._coming, self._leaving = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._coming, self._leaving, server_side=True)
         self._rest = b""  # An incomplete record.

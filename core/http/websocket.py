@@ -63,9 +63,9 @@ class WebSocketUpgrade(Response):
     It selects the first of `subprotocols` that the client offers.
     """
 
-    def __init__(self, talk: Callable[[WebSocket], Awaitable[None]], *subprotocols: str) -> None:
+    def __init__(self, handler: Callable[[WebSocket], Awaitable[None]], *subprotocols: str) -> None:
         super().__init__(101)
-        self._talk, self._subprotocols = talk, subprotocols
+        self._talk, self._subprotocols = handler, subprotocols
 
     async def run(self, web_request: web.BaseRequest) -> web.StreamResponse:
         """Complete the handshake and run `talk` until either side closes.
@@ -84,9 +84,9 @@ class WebSocketUpgrade(Response):
         except ValueError:  # Raised for non-ASCII bytes.
             is_handshake = False
         if not is_handshake:
-            refusal = web.Response(status=400, text="this is not a WebSocket handshake\n")
-            refusal.force_close()
-            return refusal
+            rejection = web.Response(status=400, text="this is not a WebSocket handshake\n")
+            rejection.force_close()
+            return rejection
         await socket.prepare(web_request)
         await self._talk(WebSocket(socket))
         await socket.close()

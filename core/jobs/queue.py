@@ -118,39 +118,39 @@ class JobQueue:
         db: Connection,
         owner: str,
         now_us: int,
-        places: int,
-        at_work: Mapping[str, str] = NOTHING,
+        slots: int,
+        running: Mapping[str, str] = NOTHING,
         kinds: Collection[str] | None = None,
     ) -> list[Row]:
         """Claim jobs that are unowned or whose lease has expired, oldest first per project.
 
-        `at_work` maps the IDs of the owner's running jobs to their share keys (`party_of`). These
+        `running` maps the IDs of the owner's running jobs to their share keys (`party_of`). These
         jobs are never claimed again. `kinds` lists the kinds that the owner supports, or None for
         all. Other kinds are left to processes of a newer release.
 
-        A project may hold only as many of the `places` slots as it leaves for others, so its stuck
+        A project may hold only as many of the `slots` slots as it leaves for others, so its stuck
         jobs cannot block everyone.
 
         Returns:
             The claimed rows, in which `attempts` is the number of the new attempt.
         """
         table = self.table
-        party = sa.case((table.c.kind.in_(list(self._slow)), SLOW), else_="") + table.c.project_id
+        share = sa.case((table.c.kind.in_(list(self._slow)), SLOW), else_="") + table.c.project_id
         rank = sa.func.row_number().over(
-            partition_by=party, order_by=(table.c.created_us, table.c.id)
+            partition_by=share, order_by=(table.c.created_us, table.c.id)
         )
         free = (
             sa.select(table, rank.label("place"))
-            .where(*self._free(now_us, at_work, kinds))
+            .where(*self._free(now_us, running, kinds))
             .subquery()
         )
-        in_turn = sa.select(free).where(free.c.place <= places)
-        slots_by_party, claimed = Counter(at_work.values()), list[Row]()
-        for row in await rows.fetch_all(db, in_turn.order_by(free.c.place, free.c.created_us)):
+        eligible = sa.select(free).where(free.c.place <= slots)
+        slots_by_share, claimed = Counter(running.values()), list[Row]()
+        for row in await rows.fetch_all(db, eligible.order_by(free.c.place, free.c.created_us)):
             name = self.party_of(row)
-            if not has_free_slot(name, slots_by_party, places):
+            if not has_free_slot(name, slots_by_share, slots):
                 continue
-            slots_by_party[name] += 1
+            slots_by_share[name] += 1
             del row["place"]
             # Do not count the time spent queued behind other slow jobs, which can be days.
             if row["kind"] in self._slow and not row["attempts"]:
@@ -162,10 +162,10 @@ class JobQueue:
         return claimed
 
     def _free(
-        self, now_us: int, at_work: Collection[str], kinds: Collection[str] | None
+        self, now_us: int, running: Collection[str], kinds: Collection[str] | None
     ) -> list[sa.ColumnElement[bool]]:
         table, before = self.table, self.table.alias("before")
-        free = [table.c.lease_us <= now_us, table.c.id.not_in(list(at_work))]
+        free = [table.c.lease_us <= now_us, table.c.id.not_in(list(running))]
         if kinds is not None:
             free.append(table.c.kind.in_(list(kinds)))
         if not self._alone:
@@ -173,8 +173,8 @@ class JobQueue:
         same = (before.c.subject_id == table.c.subject_id, before.c.id != table.c.id)
         others = sa.exists().where(*same, before.c.created_us <= table.c.created_us)
         overdue = table.c.deadline_us <= now_us
-        in_turn = table.c.kind.not_in(list(self._alone)) | ~others | overdue
-        return [*free, in_turn]
+        eligible = table.c.kind.not_in(list(self._alone)) | ~others | overdue
+        return [*free, eligible]
 
     async def renew(self, db: Connection, claimed: Iterable[Row], now_us: int) -> set[str]:
         """Renew the leases of these attempts, and return the IDs of the jobs they still hold."""
@@ -195,15 +195,15 @@ class JobQueue:
         row = await rows.by_id(db, self.table, claimed["id"])
         return row is not None and _holder(row) == _holder(claimed)
 
-    async def release(self, db: Connection, work_id: str, until_us: int) -> None:
+    async def release(self, db: Connection, job_id: str, until_us: int) -> None:
         """Release a job so that it can be retried from `until_us`."""
-        await rows.update(db, self.table, work_id, {"owner": None, "lease_us": until_us})
+        await rows.update(db, self.table, job_id, {"owner": None, "lease_us": until_us})
 
-    async def put_off(self, db: Connection, work_id: str, now_us: int) -> None:
+    async def put_off(self, db: Connection, job_id: str, now_us: int) -> None:
         """Postpone a job by an hour and give it a new deadline."""
         until_us = now_us + PUT_OFF_S * SECOND_US
         later = {"lease_us": until_us, "deadline_us": until_us + FOLLOW_S * SECOND_US}
-        await rows.update(db, self.table, work_id, {"owner": None, **later})
+        await rows.update(db, self.table, job_id, {"owner": None, **later})
 
     async def take_over(self, db: Connection, node: str, now_us: int) -> None:
         """Release the jobs of this node's previous process, at startup.
@@ -219,9 +219,9 @@ class JobQueue:
         waited = {"deadline_us": table.c.deadline_us + now_us - table.c.lease_us}
         await rows.update_where(db, table, waited | {"lease_us": now_us}, table.c.lease_us < now_us)
 
-    async def end(self, db: Connection, work_id: str) -> None:
+    async def end(self, db: Connection, job_id: str) -> None:
         """Delete a job that has completed or been abandoned."""
-        await rows.delete(db, self.table, self.table.c.id == work_id)
+        await rows.delete(db, self.table, self.table.c.id == job_id)
 
     async def end_for(self, db: Connection, subject_id: str, *kinds: str) -> None:
         """Cancel a subject's jobs of the given kinds."""
@@ -232,11 +232,11 @@ class JobQueue:
         self,
         db: Connection,
         now_us: int,
-        at_work: Collection[str] = (),
+        running: Collection[str] = (),
         kinds: Collection[str] | None = None,
     ) -> int:
-        """Count the claimable jobs of the given `kinds`, excluding those in `at_work`."""
-        return await rows.count(db, self.table, *self._free(now_us, at_work, kinds))
+        """Count the claimable jobs of the given `kinds`, excluding those in `running`."""
+        return await rows.count(db, self.table, *self._free(now_us, running, kinds))
 
     async def has(self, db: Connection, subject_id: str, kind: str) -> bool:
         """Return True if a subject has a pending job of the given kind."""
@@ -248,13 +248,13 @@ class JobQueue:
         return await rows.count(db, self.table)
 
 
-def has_free_slot(party: str, slots_by_party: Counter[str], places: int) -> bool:
+def has_free_slot(share: str, slots_by_share: Counter[str], slots: int) -> bool:
     """Return True if a share key (`JobQueue.party_of`) is entitled to another worker slot."""
-    if not party.startswith(SLOW):
-        return has_share(slots_by_party[party], slots_by_party.total(), places)
-    slow = sum(count for name, count in slots_by_party.items() if name.startswith(SLOW))
-    return slots_by_party.total() < places and has_share(
-        slots_by_party[party], slow, max(1, places // 2)
+    if not share.startswith(SLOW):
+        return has_share(slots_by_share[share], slots_by_share.total(), slots)
+    slow = sum(count for name, count in slots_by_share.items() if name.startswith(SLOW))
+    return slots_by_share.total() < slots and has_share(
+        slots_by_share[share], slow, max(1, slots // 2)
     )
 
 

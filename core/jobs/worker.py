@@ -140,14 +140,14 @@ class Worker(Generic[S]):
 
     async def run_for_ever(self) -> None:
         """Release the previous process's jobs, then run jobs until cancelled."""
-        has_taken_over = False
+        has_released_stale = False
         renewing = asyncio.create_task(self._renew_forever())
         try:
             while True:
                 try:
-                    if not has_taken_over:
+                    if not has_released_stale:
                         await self.take_over()
-                        has_taken_over = True
+                        has_released_stale = True
                     await self._look()
                     await self.tidy()
                 except (Unavailable, sa.exc.SQLAlchemyError) as error:
@@ -195,9 +195,9 @@ class Worker(Generic[S]):
 
     async def _claim(self) -> list[Row]:
         async with self._service.database.write() as db:
-            now_us, places = self._service.now_us(), self._side_by_side
+            now_us, slots = self._service.now_us(), self._side_by_side
             claimed = await self._queue.claim(
-                db, self._owner, now_us, places, self._at_work, self._handlers
+                db, self._owner, now_us, slots, self._at_work, self._handlers
             )
         self._at_work |= {row["id"]: self._queue.party_of(row) for row in claimed}
         return claimed
@@ -218,15 +218,15 @@ class Worker(Generic[S]):
                 log.warning("job leases could not be renewed: %s", error)
 
     async def _renew(self) -> None:
-        began_s, held_jobs = asyncio.get_running_loop().time(), dict(self._held)
-        claimed = [held_job.row for held_job in held_jobs.values()]
+        began_s, leased_jobs = asyncio.get_running_loop().time(), dict(self._held)
+        claimed = [leased_job.row for leased_job in leased_jobs.values()]
         async with self._service.database.write() as db:
             renewed_ids = await self._queue.renew(db, claimed, self._service.now_us())
-        for name, held_job in held_jobs.items():
-            if self._held.get(name) is held_job and not held_job.lease.expired():
+        for job_id, leased_job in leased_jobs.items():
+            if self._held.get(job_id) is leased_job and not leased_job.lease.expired():
                 # An attempt that has just completed its own job gets a moment to exit.
                 over_s = asyncio.get_running_loop().time() + LEAVE_S
-                held_job.lease.reschedule(began_s + HOLD_S if name in renewed_ids else over_s)
+                leased_job.lease.reschedule(began_s + HOLD_S if job_id in renewed_ids else over_s)
 
     async def begin(self, db: Connection, job: Job) -> Row:
         """Add a job whose first attempt the caller runs itself, inside `hold`.
@@ -245,10 +245,10 @@ class Worker(Generic[S]):
             AttemptLost: The lease was lost or could not be renewed.
         """
         lease = asyncio.timeout_at(began_s + HOLD_S)
-        held_job = _HeldJob(row, lease)
+        leased_job = _HeldJob(row, lease)
         try:
             async with lease:
-                self._held[row["id"]] = held_job
+                self._held[row["id"]] = leased_job
                 attempt = Attempt(self._service.database, self._queue, row)
                 fenced = not self._service.env.mutant_enabled("attempt-not-fenced")
                 with current(attempt) if fenced else contextlib.nullcontext():
@@ -258,7 +258,7 @@ class Worker(Generic[S]):
                 raise
             raise AttemptLost("the job has ended, or its lease could not be renewed") from None
         finally:
-            if self._held.get(row["id"]) is held_job:
+            if self._held.get(row["id"]) is leased_job:
                 del self._held[row["id"]]
 
     async def _do(self, row: Row, began_s: float) -> None:
@@ -321,15 +321,15 @@ class Worker(Generic[S]):
             await self._queue.release(db, row["id"], until_us)
 
     async def _fail(self, handler: JobHandler[S], row: Row, reason: str) -> None:
-        end = "put off" if handler.on_failure is None else "given up"
-        log.warning("%s of %s is %s: %s", row["kind"], row["subject_id"], end, reason)
+        outcome = "put off" if handler.on_failure is None else "given up"
+        log.warning("%s of %s is %s: %s", row["kind"], row["subject_id"], outcome, reason)
         async with self._service.database.write() as db:
             if handler.on_failure is None:
                 await self._queue.put_off(db, row["id"], self._service.now_us())
                 return
             # Reread the row to include the progress that this attempt recorded.
-            now = await rows.by_id(db, self._queue.table, row["id"]) or row
-            await handler.on_failure(self._service, db, now, reason)
+            current_row = await rows.by_id(db, self._queue.table, row["id"]) or row
+            await handler.on_failure(self._service, db, current_row, reason)
             await self._queue.end(db, row["id"])
 
     async def run_until_idle(self, rounds: int = 200) -> None:

@@ -27,9 +27,9 @@ class Call:
 
     __slots__ = ("began_s", "device", "ended_s", "what", "where")
 
-    def __init__(self, operation: str | int, where: str, device: int, began_s: float) -> None:
+    def __init__(self, operation: str | int, target: str, device: int, began_s: float) -> None:
         self.what = operation
-        self.where = where
+        self.where = target
         self.device = device
         self.began_s = began_s
         self.ended_s = 0.0
@@ -50,19 +50,19 @@ class Trace:
         self.is_over = False
         self.rested_s = 0.0  # Time spent in a long poll that the client requested.
 
-    def begin(self, operation: str | int, where: str, device: int = -1) -> Call | None:
+    def begin(self, operation: str | int, target: str, device: int = -1) -> Call | None:
         """Record the start of a call; return None if the trace is over or full."""
         if self.is_over or len(self.calls) == CALLS_MAX:
             return None
-        call = Call(operation, where, device, self.now())
+        call = Call(operation, target, device, self.now())
         self.calls.append(call)
         return call
 
     def timed(
-        self, reply: Callable[[T], None], operation: int, where: str, device: int
+        self, reply: Callable[[T], None], operation: int, target: str, device: int
     ) -> Callable[[T], None]:
         """Wrap a reply callback so that it also records the reply's arrival time."""
-        call = self.begin(operation, where, device)
+        call = self.begin(operation, target, device)
         if call is None:
             return reply
 
@@ -94,9 +94,9 @@ class Span:
 
     __slots__ = ("_call", "_what", "_where")
 
-    def __init__(self, operation: str, where: str) -> None:
+    def __init__(self, operation: str, target: str) -> None:
         self._what = operation
-        self._where = where
+        self._where = target
         self._call: Call | None = None
 
     async def __aenter__(self) -> None:

@@ -76,11 +76,11 @@ class Membership(msgspec.Struct, frozen=True):
         current = self.member(name)
         if current is None:
             raise NotFound("UnknownNode", f"there is no node {name}")
-        moved = msgspec.structs.replace(current, address=address)
-        check_member(moved)
+        updated = msgspec.structs.replace(current, address=address)
+        check_member(updated)
         if any(existing.address == address for existing in self.members):
             raise Conflict("AddressTaken", f"another node listens at {address}")
-        members = tuple(moved if existing.name == name else existing for existing in self.members)
+        members = tuple(updated if existing.name == name else existing for existing in self.members)
         return msgspec.structs.replace(self, version=self.version + 1, members=members)
 
     def without(self, name: str) -> Membership:
@@ -131,9 +131,9 @@ class _RawDocument(msgspec.Struct, frozen=True):
     roster: msgspec.Raw
 
 
-def signed_bytes(roster: Membership) -> bytes:
+def signed_bytes(membership: Membership) -> bytes:
     """Return the deterministic byte string that is signed for a membership list."""
-    return PREFIX + msgspec.json.encode(roster)
+    return PREFIX + msgspec.json.encode(membership)
 
 
 def signed_payload(data: bytes | memoryview) -> bytes:

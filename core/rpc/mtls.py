@@ -60,13 +60,13 @@ class Trust:
             if stamp == self._stamp:
                 return False
             self._stamp = stamp
-            roster = decode_signed(path.read_bytes()).roster
+            membership = decode_signed(path.read_bytes()).roster
         except (OSError, Corrupt) as error:
             log.error("the membership list cannot be read: %s", error)
             return False
-        self._roster = roster
-        self._admitted = frozenset(member.name for member in roster.members) - frozenset(
-            roster.removed
+        self._roster = membership
+        self._admitted = frozenset(member.name for member in membership.members) - frozenset(
+            membership.removed
         )
         return True
 

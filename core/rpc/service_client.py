@@ -66,12 +66,12 @@ class ServiceLink:
         Raises:
             Unavailable: The daemon is unreachable, fails or does not reply within `timeout_s`.
         """
-        sent = dict(headers or {})
+        request_headers = dict(headers or {})
         data = b"" if body is None else body
         if not isinstance(data, bytes):
             data = msgspec.json.encode(data)
-            sent.setdefault("Content-Type", "application/json")
-        head = wire.CallHead(method, path, tuple(sent.items()), self._host)
+            request_headers.setdefault("Content-Type", "application/json")
+        head = wire.CallHead(method, path, tuple(request_headers.items()), self._host)
         try:
             async with asyncio.timeout(timeout_s):
                 if not self._link.up and not await self._link.wait_up(CONNECT_S):
@@ -86,8 +86,8 @@ class ServiceLink:
                     rest = more.rest
         except TimeoutError:
             raise Unavailable("NoAnswer", f"{self._name} did not respond in time") from None
-        names = {name.lower(): value for name, value in reply_head.headers}
-        return Reply(reply_head.status, names, b"".join(pieces))
+        reply_headers = {name.lower(): value for name, value in reply_head.headers}
+        return Reply(reply_head.status, reply_headers, b"".join(pieces))
 
     async def _round_trip(
         self, head: wire.CallHead, data: bytes = b""

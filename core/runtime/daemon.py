@@ -96,13 +96,13 @@ async def wait_for_signal(stop: asyncio.Event) -> None:
     await stop.wait()
 
 
-async def while_running(stop_task: asyncio.Task[None], works: Iterable[asyncio.Task[None]]) -> None:
+async def while_running(stop_task: asyncio.Task[None], tasks: Iterable[asyncio.Task[None]]) -> None:
     """Wait for the stop task, and re-raise the error of any failed background task.
 
     Background tasks are meant to run forever. Restarting the process is better than running it with
     one of them dead.
     """
-    done, _ = await asyncio.wait([stop_task, *works], return_when=asyncio.FIRST_COMPLETED)
+    done, _ = await asyncio.wait([stop_task, *tasks], return_when=asyncio.FIRST_COMPLETED)
     for task in done:
         task.result()
 
@@ -125,18 +125,18 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
     if parent := os.environ.get(PARENT):
         exit_with_parent(parent)
     sys.setswitchinterval(SWITCH_S)
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     # Client connections use most of the descriptors.
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     if READY_FD in os.environ:  # Child processes must not hold the pipe open.
         os.set_inheritable(int(os.environ[READY_FD]), False)
 
     async def body() -> None:
         collect_rarely()
         loop = asyncio.get_running_loop()
-        beside = [loop.create_task(send_heartbeats()), loop.create_task(trim_heap_when_idle())]
+        background_tasks = [loop.create_task(send_heartbeats()), loop.create_task(trim_heap_when_idle())]
         await main()
-        for task in beside:
+        for task in background_tasks:
             task.cancel()
 
     uvloop.run(body())

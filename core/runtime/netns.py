@@ -74,9 +74,9 @@ async def remove(name: str) -> None:
         await _run("ip", "netns", "del", name)
 
 
-async def _run(*words: str) -> None:
-    done = await run(*words)
-    if done.status:
+async def _run(*command: str) -> None:
+    result = await run(*command)
+    if result.status:
         raise Unavailable(
-            "Namespace", f"{' '.join(words)}: {failure_reason(done.status, done.errors)}"
+            "Namespace", f"{' '.join(command)}: {failure_reason(result.status, result.errors)}"
         )

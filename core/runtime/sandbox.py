@@ -64,17 +64,17 @@ NAMESPACES = ("--net", "--ipc", "--pid", "--fork", "--kill-child")
 def walls(*, root: bool) -> tuple[str, ...]:
     """Return the `unshare` command prefix, or () if the kernel denies namespaces."""
     command = (find_tool("unshare"), *(() if root else ("--user",)), *NAMESPACES)
-    tried = os.spawnv(os.P_WAIT, command[0], [*command, "true"])  # noqa: S606 - deliberately no shell
-    return command if tried == 0 else ()
+    status = os.spawnv(os.P_WAIT, command[0], [*command, "true"])  # noqa: S606 - deliberately no shell
+    return command if status == 0 else ()
 
 
-def cage(bounds: Bounds, *, root: bool) -> list[str]:
+def cage(resource_limits: Bounds, *, root: bool) -> list[str]:
     """Return the command prefix that runs a command in the sandbox."""
     limits = [
         find_tool("prlimit"),
-        f"--as={bounds.memory_bytes}",
-        f"--cpu={bounds.cpu_s}",
-        f"--fsize={bounds.file_bytes}",
+        f"--as={resource_limits.memory_bytes}",
+        f"--cpu={resource_limits.cpu_s}",
+        f"--fsize={resource_limits.file_bytes}",
         "--nofile=64",
         "--core=0",
         "--",
@@ -87,11 +87,11 @@ def cage(bounds: Bounds, *, root: bool) -> list[str]:
         f"--regid={NOBODY}",
         "--clear-groups",
     ]
-    no_more = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
-    return [*walls(root=root), *drop_privileges, *no_more, *limits]
+    drop_capabilities = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
+    return [*walls(root=root), *drop_privileges, *drop_capabilities, *limits]
 
 
-async def run(command: Sequence[str], files: Sequence[int], bounds: Bounds) -> Outcome:
+async def run(command: Sequence[str], files: Sequence[int], resource_limits: Bounds) -> Outcome:
     """Run a command in the sandbox.
 
     The command inherits the descriptors in `files` under the same numbers.
@@ -100,7 +100,7 @@ async def run(command: Sequence[str], files: Sequence[int], bounds: Bounds) -> O
         NotFound: A required command is not installed (code "NoTool").
         Unavailable: The process cannot be started.
     """
-    full = [*cage(bounds, root=os.geteuid() == 0), find_tool(command[0]), *command[1:]]
+    full = [*cage(resource_limits, root=os.geteuid() == 0), find_tool(command[0]), *command[1:]]
     try:
         process = await asyncio.create_subprocess_exec(
             *full,
@@ -115,7 +115,7 @@ async def run(command: Sequence[str], files: Sequence[int], bounds: Bounds) -> O
     except OSError as error:
         raise Unavailable("NoProcess", f"{command[0]} cannot be started: {error}") from None
     try:
-        async with asyncio.timeout(bounds.wall_s):
+        async with asyncio.timeout(resource_limits.wall_s):
             output = await _read(process)
             status: int | None = await process.wait()
     except TimeoutError:

@@ -45,7 +45,7 @@ class Clock:
             passed_us, expected_us = int(self.age_s() * 1e6), self.now_us()
             error_us = wall_us - expected_us
             if abs(error_us) <= STEP_US_MAX:
-                most_us = int(passed_us * SLEW)
-                wall_us = expected_us + max(-most_us, min(most_us, error_us))
+                slew_max_us = int(passed_us * SLEW)
+                wall_us = expected_us + max(-slew_max_us, min(slew_max_us, error_us))
         self.set(wall_us)
         return wall_us

@@ -119,9 +119,9 @@ def is_away(error: sa.exc.DBAPIError) -> bool:
     """Return True if the error means that the database is temporarily unavailable."""
     number = getattr(error.orig, "sqlite_errorcode", 0) & 0xFF
     state = getattr(error.orig, "sqlstate", None) or ""
-    away = number in SQLITE_AWAY or state[:2] in POSTGRESQL_AWAY or state == POSTGRESQL_READ_ONLY
+    unavailable = number in SQLITE_AWAY or state[:2] in POSTGRESQL_AWAY or state == POSTGRESQL_READ_ONLY
     # asyncpg raises InternalError on a connection whose operation was interrupted.
-    return error.connection_invalidated or away or isinstance(error, sa.exc.InternalError)
+    return error.connection_invalidated or unavailable or isinstance(error, sa.exc.InternalError)
 
 
 def is_full(error: Exception) -> bool:
@@ -219,12 +219,12 @@ class Database:
     def _shared(self) -> AsyncConnection | None:
         """Return the connection of this task's enclosing `together` block, or None."""
         connection = TOGETHER.get()  # Child tasks inherit the variable and may outlive the block.
-        is_ours = (
+        is_current = (
             connection is not None
             and not connection.closed
             and self._writer is asyncio.current_task()
         )
-        return connection if is_ours else None
+        return connection if is_current else None
 
     @contextlib.asynccontextmanager
     async def read(self) -> AsyncIterator[AsyncConnection]:
@@ -334,9 +334,9 @@ class Database:
             try:
                 async with connection.begin():
                     yield connection
-                    torn = (await connection.exec_driver_sql("PRAGMA foreign_key_check")).all()
-                    if torn:
-                        tables = ", ".join(sorted({str(row[0]) for row in torn}))
+                    violations = (await connection.exec_driver_sql("PRAGMA foreign_key_check")).all()
+                    if violations:
+                        tables = ", ".join(sorted({str(row[0]) for row in violations}))
                         raise Corrupt(
                             "References", f"foreign key constraints would be violated in {tables}"
                         )

@@ -17,8 +17,8 @@ ASKER: ContextVar[str] = ContextVar("asker", default="")
 class FairLock:
     """Fair semaphore that admits up to `places` holders at a time."""
 
-    def __init__(self, places: int = 1) -> None:
-        self._free = places
+    def __init__(self, slots: int = 1) -> None:
+        self._free = slots
         # Ordered by turn, next requester first.
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
@@ -41,10 +41,10 @@ class FairLock:
     def _pass_on(self) -> None:
         while self._waiting:
             requester = next(iter(self._waiting))
-            places = self._waiting.pop(requester)
-            waiter = places.popleft()
-            if places:
-                self._waiting[requester] = places
+            waiters = self._waiting.pop(requester)
+            waiter = waiters.popleft()
+            if waiters:
+                self._waiting[requester] = waiters
             if not waiter.done():
                 waiter.set_result(None)
                 return

@@ -41,9 +41,9 @@ async def fetch_all(
     return all_rows
 
 
-async def by_id(db: Connection, table: sa.Table, name: str) -> Row | None:
+async def by_id(db: Connection, table: sa.Table, row_id: str) -> Row | None:
     """Return the row with this primary key, or None."""
-    return await fetch_one(db, _by_id(table), {"wanted_id": name})
+    return await fetch_one(db, _by_id(table), {"wanted_id": row_id})
 
 
 @cache
@@ -119,13 +119,13 @@ async def update_where(
     return int((await db.execute(sa.update(table).where(*conditions).values(changes))).rowcount)
 
 
-async def transition(db: Connection, table: sa.Table, name: str, event: Step, changes: Row) -> bool:
+async def transition(db: Connection, table: sa.Table, row_id: str, event: Step, changes: Row) -> bool:
     """Apply a status transition and `changes` to a row if its status allows it.
 
     Returns:
         True if the row was updated.
     """
-    same = (table.c.id == name, table.c.status.in_(event.sources))
+    same = (table.c.id == row_id, table.c.status.in_(event.sources))
     return await update_where(db, table, {**changes, "status": event.to}, *same) > 0
 
 

@@ -50,8 +50,8 @@ class Connection(aiosqlite.Connection):
         of_cursor = isinstance(cursor, sqlite3.Cursor)
         if name.startswith("execute"):
             self._select = args if args[0].startswith("SELECT") else ()
-        waits = args[:1] == (BEGIN_TO_WRITE,) or (name in WAITING and not of_cursor)
-        if waits or self._queued:
+        blocks = args[:1] == (BEGIN_TO_WRITE,) or (name in WAITING and not of_cursor)
+        if blocks or self._queued:
             return await self._in_thread(partial(fn, *args, **kwargs))
         self._calls += 1
         if self._calls % CALLS_AT_ONCE == 0:
@@ -107,19 +107,19 @@ class Connection(aiosqlite.Connection):
 
     async def _at_length(self, read: Callable[[], Any]) -> Any:
         """Run a read in the thread, interrupting it if the caller is cancelled."""
-        opened, is_left = self._conn, False
+        raw_connection, abandoned = self._conn, False
 
         def stoppable() -> Any:
-            opened.set_progress_handler(lambda: is_left, THREAD_STEPS)
+            raw_connection.set_progress_handler(lambda: abandoned, THREAD_STEPS)
             try:
                 return read()
             finally:
-                opened.set_progress_handler(None, 0)
+                raw_connection.set_progress_handler(None, 0)
 
         try:
             return await self._in_thread(stoppable)
         finally:
-            is_left = True
+            abandoned = True
 
 
 async def connect(url: str) -> aiosqlite.Connection:
@@ -132,7 +132,7 @@ async def connect(url: str) -> aiosqlite.Connection:
     assert path, "the database must be a file, not in memory"
     # Open the file before starting the thread. Otherwise the thread could report a failure to an
     # event loop that has already closed.
-    opened = sqlite3.connect(path, check_same_thread=False)
-    connection = Connection(lambda: opened, CHUNK_ROWS)
+    raw_connection = sqlite3.connect(path, check_same_thread=False)
+    connection = Connection(lambda: raw_connection, CHUNK_ROWS)
     connection._thread.daemon = True  # noqa: SLF001 - as SQLAlchemy does: no process waits for it
     return await connection

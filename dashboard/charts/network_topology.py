@@ -75,10 +75,10 @@ def topology_nodes(
     servers: Sequence[Mapping[str, Any]],
 ) -> list[TopologyNode]:
     """Build the diagram's nodes from API listings of a project's resources."""
-    places: dict[str, dict[str, list[str]]] = {}
+    addresses_by_device: dict[str, dict[str, list[str]]] = {}
     for port in ports:
         if port["device_owner"].startswith(("compute:", "network:router_interface")):
-            addresses = places.setdefault(port["device_id"], {}).setdefault(port["network_id"], [])
+            addresses = addresses_by_device.setdefault(port["device_id"], {}).setdefault(port["network_id"], [])
             addresses += [fixed_ip["ip_address"] for fixed_ip in port["fixed_ips"]]
     for router in routers:
         gateway = router["external_gateway_info"]
@@ -86,7 +86,7 @@ def topology_nodes(
             gateway_ips = [
                 fixed_ip["ip_address"] for fixed_ip in gateway.get("external_fixed_ips", [])
             ]
-            places.setdefault(router["id"], {})[gateway["network_id"]] = gateway_ips
+            addresses_by_device.setdefault(router["id"], {})[gateway["network_id"]] = gateway_ips
     nodes = [
         TopologyNode(
             "outside" if network["router:external"] else "network",
@@ -98,7 +98,7 @@ def topology_nodes(
     ]
     for kind, devices in (("router", routers), ("server", servers)):
         nodes += [
-            TopologyNode(kind, device["id"], device["name"], places.get(device["id"], {}))
+            TopologyNode(kind, device["id"], device["name"], addresses_by_device.get(device["id"], {}))
             for device in devices
         ]
     return nodes
@@ -110,18 +110,18 @@ def ordered(nodes: Sequence[TopologyNode]) -> list[TopologyNode]:
     Each router or server follows the last of its networks, and routers precede servers.
     """
     kinds = ("outside", "network", "router", "server")
-    sorted_ones = sorted(
+    sorted_nodes = sorted(
         nodes, key=lambda node: (kinds.index(node.kind), node.name.casefold(), node.id)
     )
-    networks = [node for node in sorted_ones if node.id in node.places]
-    begins = {network.id: index for index, network in enumerate(networks)}
+    networks = [node for node in sorted_nodes if node.id in node.places]
+    network_index = {network.id: index for index, network in enumerate(networks)}
     groups: list[list[TopologyNode]] = [[network] for network in networks]
-    alone: list[TopologyNode] = []
-    for node in sorted_ones:
-        if node.id not in begins:
-            network_indexes = [begins[name] for name in node.places if name in begins]
-            (groups[max(network_indexes)] if network_indexes else alone).append(node)
-    return [node for group in groups for node in group] + alone
+    unattached: list[TopologyNode] = []
+    for node in sorted_nodes:
+        if node.id not in network_index:
+            network_indexes = [network_index[name] for name in node.places if name in network_index]
+            (groups[max(network_indexes)] if network_indexes else unattached).append(node)
+    return [node for group in groups for node in group] + unattached
 
 
 def layout(nodes: Sequence[TopologyNode]) -> list[Row]:
@@ -130,19 +130,19 @@ def layout(nodes: Sequence[TopologyNode]) -> list[Row]:
     first = {node.id: index for index, node in enumerate(rows) if node.id in node.places}
     last = {name: index for index, node in enumerate(rows) for name in node.places if name in first}
     lanes: dict[str, int] = {}
-    until: list[int] = []  # For each lane, the last row of its current network.
+    lane_ends: list[int] = []  # For each lane, the last row of its current network.
     for name, start in first.items():
-        free = (lane for lane, end in enumerate(until) if end < start)
-        lanes[name] = next(free, len(until))
-        until[lanes[name] : lanes[name] + 1] = [last[name]]
+        free = (lane for lane, end in enumerate(lane_ends) if end < start)
+        lanes[name] = next(free, len(lane_ends))
+        lane_ends[lanes[name] : lanes[name] + 1] = [last[name]]
     drawing: list[Row] = []
-    going: set[int] = set()  # Lanes that continue from this row to the next.
+    open_lanes: set[int] = set()  # Lanes that continue from this row to the next.
     for index, node in enumerate(rows):
-        above = tuple(sorted(going))
+        above = tuple(sorted(open_lanes))
         dots = {name: lanes[name] for name in node.places if name in lanes}
-        going |= set(dots.values())
-        going -= {lane for name, lane in dots.items() if last[name] == index}
-        drawing.append(Row(node, above, tuple(sorted(going)), tuple(sorted(dots.values()))))
+        open_lanes |= set(dots.values())
+        open_lanes -= {lane for name, lane in dots.items() if last[name] == index}
+        drawing.append(Row(node, above, tuple(sorted(open_lanes)), tuple(sorted(dots.values()))))
     return drawing
 
 

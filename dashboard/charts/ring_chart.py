@@ -44,50 +44,50 @@ class Drawing(NamedTuple):
     labels: list[float]
 
 
-def ring(places: Mapping[str, Any], *, small: bool = False) -> Drawing:
+def ring(placement: Mapping[str, Any], *, small: bool = False) -> Drawing:
     """Lay out the replica placement returned by `/operate/v1/ring`.
 
     If `small` is set, individual devices are not distinguished.
     """
-    rows: Sequence[Sequence[int]] = places["copies"]
+    rows: Sequence[Sequence[int]] = placement["copies"]
     count = len(rows[0])
     pitch = min(35.0, (OUTER - INNER) / len(rows))
     width = pitch * 0.86
     strokes: list[Stroke] = []
-    device_ids = sorted({home for homes in rows for home in homes})
+    device_ids = sorted({device_id for row_devices in rows for device_id in row_devices})
     shades = {device: index % SHADES + 1 for index, device in enumerate(device_ids)}
     radii = [OUTER - pitch * (row + 0.5) for row in range(len(rows))]
-    for row, (radius, homes) in enumerate(zip(radii, rows, strict=True)):
+    for row, (radius, row_devices) in enumerate(zip(radii, rows, strict=True)):
         marked = {
-            name: {slice_index for at, slice_index in places[name] if at == row}
+            name: {slice_index for replica, slice_index in placement[name] if replica == row}
             for name in ("missing", "next")
         }
-        marked["moving"] = {slice_index for at, slice_index in places["moving"] if at == row}
+        marked["moving"] = {slice_index for replica, slice_index in placement["moving"] if replica == row}
         marked["next"] -= marked["moving"]
         special = marked["missing"] | marked["next"] | marked["moving"]
         settled = [
-            None if slice_index in special else home for slice_index, home in enumerate(homes)
+            None if slice_index in special else device_id for slice_index, device_id in enumerate(row_devices)
         ]
         if small:
-            plain = {slice_index for slice_index, home in enumerate(settled) if home is not None}
+            plain = {slice_index for slice_index, device_id in enumerate(settled) if device_id is not None}
             strokes.append(Stroke(radius, width, "s3", dashes(plain, count)))
-        for device in () if small else sorted(set(homes)):
+        for device in () if small else sorted(set(row_devices)):
             device_slices = {
-                slice_index for slice_index, home in enumerate(settled) if home == device
+                slice_index for slice_index, device_id in enumerate(settled) if device_id == device
             }
             if device_slices:
                 kind = f"s{shades[device]}"
                 strokes.append(Stroke(radius, width, kind, dashes(device_slices, count), device))
         for name, kind in MARKS:
             if marked[name]:
-                thick = width / 3 if kind == "lost" and not small else width
-                strokes.append(Stroke(radius, thick, kind, dashes(marked[name], count)))
-    turn = count + LABEL_GAP
+                stroke_width = width / 3 if kind == "lost" and not small else width
+                strokes.append(Stroke(radius, stroke_width, kind, dashes(marked[name], count)))
+    circumference = count + LABEL_GAP
     # Offset so that the browser's arc joints fall between slices.
-    angle = (LABEL_GAP / 2 + 0.5) * 360 / turn - 90
+    angle = (LABEL_GAP / 2 + 0.5) * 360 / circumference - 90
     spokes = "" if small or count > SPOKES_MAX else _spokes(count)
     labels = [SIZE / 2 - radius + 4.5 for radius in radii]
-    return Drawing(turn, angle, strokes, spokes, [] if small else labels)
+    return Drawing(circumference, angle, strokes, spokes, [] if small else labels)
 
 
 def dashes(on: Collection[int], count: int) -> str:
@@ -128,8 +128,8 @@ def circle_names(
             {str(devices[device_id][kind]) for device_id in row if device_id in devices}
             for row in rows
         ]
-        apart = len(set().union(*row_labels)) == sum(map(len, row_labels))
-        if apart and all(len(labels) == 1 for labels in row_labels):
+        are_disjoint = len(set().union(*row_labels)) == sum(map(len, row_labels))
+        if are_disjoint and all(len(labels) == 1 for labels in row_labels):
             prefix = "zone " if kind == "zone" else ""
             return [prefix + next(iter(labels)) for labels in row_labels]
     return []
@@ -164,8 +164,8 @@ def space(history: Sequence[tuple[int, int, int]], full_in_s: float | None) -> C
         )
 
     line = "L".join(point((us - begin_us) / 1e6, used_bytes) for us, used_bytes, _ in history)
-    guess = ""
+    projection = ""
     if full_in_s:
-        then = used + (total - used) * future_s / full_in_s
-        guess = f"M{point(past_s, used)}L{point(past_s + future_s, then)}"
-    return Chart(line, guess, 600 * past_s / (past_s + future_s), past_s, future_s)
+        projected_bytes = used + (total - used) * future_s / full_in_s
+        projection = f"M{point(past_s, used)}L{point(past_s + future_s, projected_bytes)}"
+    return Chart(line, projection, 600 * past_s / (past_s + future_s), past_s, future_s)

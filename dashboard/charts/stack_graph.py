@@ -37,76 +37,76 @@ def layout(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
     if not 1 < len(resources) <= NODES_MAX:
         return None
     by_name = {resource["resource_name"]: resource for resource in resources}
-    needs: dict[str, set[str]] = {name: set() for name in by_name}
+    dependencies: dict[str, set[str]] = {name: set() for name in by_name}
     for name, resource in by_name.items():
         for other in set(resource["required_by"]) & by_name.keys():
-            needs[other].add(name)
-    columns = _columns(needs)
+            dependencies[other].add(name)
+    columns = _columns(dependencies)
     rows: dict[str, int] = {}
     for column in columns:
-        heights = [(_height(needs[name], rows, at), name) for at, name in enumerate(column)]
+        heights = [(_height(dependencies[name], rows, index), name) for index, name in enumerate(column)]
         rows |= {name: row for row, (_, name) in enumerate(sorted(heights))}
-    places = {
+    positions = {
         name: NodePosition(
-            10 + WIDE * at,
+            10 + WIDE * index,
             HIGH // 2 + HIGH * rows[name],
             name,
             name if len(name) <= NAME_CHARS else f"{name[: NAME_CHARS - 1]}…",
             str(by_name[name]["resource_status"]),
         )
-        for at, column in enumerate(columns)
+        for index, column in enumerate(columns)
         for name in column
     }
     lines = [
-        _line(places[need], places[name])
-        for name in places
-        for need in sorted(_direct_dependencies(needs, name))
+        _line(positions[dependency], positions[name])
+        for name in positions
+        for dependency in sorted(_direct_dependencies(dependencies, name))
     ]
-    return Layers(WIDE * len(columns), HIGH * max(map(len, columns)), list(places.values()), lines)
+    return Layers(WIDE * len(columns), HIGH * max(map(len, columns)), list(positions.values()), lines)
 
 
-def _height(needs: set[str], rows: Mapping[str, int], otherwise: int) -> float:
-    """Return the mean row of a resource's dependencies, or `otherwise` if it has none."""
-    dependency_rows = [rows[dependency] for dependency in needs if dependency in rows]
-    return sum(dependency_rows) / len(dependency_rows) if dependency_rows else otherwise
+def _height(dependencies: set[str], rows: Mapping[str, int], default: int) -> float:
+    """Return the mean row of a resource's dependencies, or `default` if it has none."""
+    dependency_rows = [rows[dependency] for dependency in dependencies if dependency in rows]
+    return sum(dependency_rows) / len(dependency_rows) if dependency_rows else default
 
 
-def _columns(needs: Mapping[str, set[str]]) -> list[list[str]]:
+def _columns(dependencies: Mapping[str, set[str]]) -> list[list[str]]:
     """Group resources into columns in dependency order.
 
     Each resource goes just before its first dependent, which keeps edges short.
     """
     depth: dict[str, int] = {}
-    left = set(needs)
-    while left:
-        ready = sorted(name for name in left if needs[name] <= depth.keys()) or sorted(left)
+    remaining = set(dependencies)
+    while remaining:
+        ready = sorted(name for name in remaining if dependencies[name] <= depth.keys()) or sorted(remaining)
         # Two template revisions can form a cycle; its members are placed together.
         for name in ready:
             depth[name] = max(
-                (depth.get(dependency, 0) + 1 for dependency in needs[name]), default=0
+                (depth.get(dependency, 0) + 1 for dependency in dependencies[name]), default=0
             )
-        left -= set(ready)
-    for name in sorted(needs, key=lambda name: (-depth[name], name)):
-        users = [
+        remaining -= set(ready)
+    for name in sorted(dependencies, key=lambda name: (-depth[name], name)):
+        dependent_depths = [
             depth[dependent]
-            for dependent in needs
-            if name in needs[dependent] and depth[dependent] > depth[name]
+            for dependent in dependencies
+            if name in dependencies[dependent] and depth[dependent] > depth[name]
         ]
-        depth[name] = min(users, default=depth[name] + 1) - 1
+        depth[name] = min(dependent_depths, default=depth[name] + 1) - 1
     last = max(depth.values())
-    columns = [[name for name in needs if depth[name] == at] for at in range(last + 1)]
+    columns = [[name for name in dependencies if depth[name] == index] for index in range(last + 1)]
     return [column for column in columns if column]
 
 
-def _direct_dependencies(needs: Mapping[str, set[str]], name: str) -> set[str]:
+def _direct_dependencies(dependencies: Mapping[str, set[str]], name: str) -> set[str]:
     """Return a resource's direct dependencies, omitting those implied transitively."""
-    through: set[str] = set()
-    waiting = list(needs[name])
-    while waiting:
-        for dependency in needs[waiting.pop()] - through - {name}:
-            through.add(dependency)
-            waiting.append(dependency)
-    return needs[name] - through
+    indirect: set[str] = set()
+    pending = list(dependencies[name])
+    while pending:
+        for dependency in dependencies[pending.pop()] - indirect - {name}:
+            indirect.add(dependency)
+            pending.append(dependency)
+    return dependencies[name] - indirect
 
 
 def _line(begin: NodePosition, end: NodePosition) -> str:

@@ -47,14 +47,14 @@ def path_of(
 
     An isolated point becomes a short line so that it is visible.
     """
-    runs, before = list[list[str]](), -math.inf
+    runs, previous_s = list[list[str]](), -math.inf
     for time_s, value in points:
         x = WIDTH * (time_s - start_s) / max(end_s - start_s, 1)
         y = HEIGHT - HEIGHT * min(max(value / top, 0), 1)
-        if time_s - before > GAP_STEPS * step_s:
+        if time_s - previous_s > GAP_STEPS * step_s:
             runs.append([])
         runs[-1].append(f"{x:.1f} {y:.1f}")
-        before = time_s
+        previous_s = time_s
     return "".join(f"M{'L'.join(run)}{'' if len(run) > 1 else 'm-8 0h16'}" for run in runs)
 
 

@@ -68,10 +68,10 @@ def unsatisfiable(size: int) -> Fault:
 class Data:
     """Handlers for uploading, staging and downloading image data."""
 
-    def __init__(self, service: Service, contents: Contents, intake: Uploader) -> None:
+    def __init__(self, service: Service, image_store: Contents, uploader: Uploader) -> None:
         self._service = service
-        self._contents = contents
-        self._uploader = intake
+        self._contents = image_store
+        self._uploader = uploader
 
     def routes(self) -> list[Route]:
         image_path = "/v2/images/{image_id}"
@@ -136,19 +136,19 @@ class Data:
 
     def _stream_response(self, call: ApiRequest, row: Row) -> ApiResponse:
         request = call.request
-        part = requested_range(
+        byte_range = requested_range(
             row["size"], request.header("range"), request.header("content-range")
         )
         headers = [("Content-Type", OCTETS), ("Accept-Ranges", "bytes")]
         if row["checksum"]:
             headers.append(("Content-MD5", row["checksum"]))
         status = 200
-        if not part.is_complete:
-            last = part.offset + part.length - 1
-            headers.append(("Content-Range", f"bytes {part.offset}-{last}/{row['size']}"))
+        if not byte_range.is_complete:
+            last = byte_range.offset + byte_range.length - 1
+            headers.append(("Content-Range", f"bytes {byte_range.offset}-{last}/{row['size']}"))
             status = 206
-        body: AsyncIterator[bytes] = self._contents.read(row["volume_id"], part.offset, part.length)
-        return ApiResponse(body, status, tuple(headers), part.length)
+        body: AsyncIterator[bytes] = self._contents.read(row["volume_id"], byte_range.offset, byte_range.length)
+        return ApiResponse(body, status, tuple(headers), byte_range.length)
 
 
 def declared_size(call: ApiRequest) -> int | None:

@@ -27,61 +27,61 @@ class Definitions:
 
     async def _list_definitions(self, call: ApiRequest, kind: str) -> tuple[Row, list[Row]]:
         async with self._database.read() as db:
-            within = await open_namespace(call, db)
-            return within, await metadefs_db.list_definitions(db, within["id"], kind)
+            namespace = await open_namespace(call, db)
+            return namespace, await metadefs_db.list_definitions(db, namespace["id"], kind)
 
     async def _get_definition(self, call: ApiRequest, kind: str, name: str) -> tuple[Row, Row]:
         async with self._database.read() as db:
-            within = await open_namespace(call, db)
-            return within, await metadefs_db.definition(db, within, kind, name)
+            namespace = await open_namespace(call, db)
+            return namespace, await metadefs_db.definition(db, namespace, kind, name)
 
     async def _create_definition(
         self, call: ApiRequest, kind: str, body: dict[str, Any]
     ) -> tuple[Row, Row]:
         async with self._database.write() as db:
-            within = await open_namespace(call, db)
-            return within, await self._add(db, within, kind, body)
+            namespace = await open_namespace(call, db)
+            return namespace, await self._add(db, namespace, kind, body)
 
-    async def _add(self, db: Connection, within: Row, kind: str, body: dict[str, Any]) -> Row:
+    async def _add(self, db: Connection, namespace: Row, kind: str, body: dict[str, Any]) -> Row:
         row = metadefs_db.new_definition(
-            self._service.new_id(), within, kind, body, self._service.now_us()
+            self._service.new_id(), namespace, kind, body, self._service.now_us()
         )
-        await metadefs_db.create_definition(db, within, row)
+        await metadefs_db.create_definition(db, namespace, row)
         return row
 
     async def _replace_definition(
         self, call: ApiRequest, kind: str, name: str, body: dict[str, Any]
     ) -> tuple[Row, Row]:
         async with self._database.write() as db:
-            within = await open_namespace(call, db)
-            old = await metadefs_db.definition(db, within, kind, name)
-            return within, await metadefs_db.replace_definition(
-                db, within, old, body, self._service.now_us()
+            namespace = await open_namespace(call, db)
+            old = await metadefs_db.definition(db, namespace, kind, name)
+            return namespace, await metadefs_db.replace_definition(
+                db, namespace, old, body, self._service.now_us()
             )
 
     async def _delete_definition(self, call: ApiRequest, kind: str, name: str) -> None:
         async with self._database.write() as db:
-            within = await open_namespace(call, db)
-            _check_open(within)
-            row = await metadefs_db.definition(db, within, kind, name)
+            namespace = await open_namespace(call, db)
+            _check_open(namespace)
+            row = await metadefs_db.definition(db, namespace, kind, name)
             await metadefs_db.delete_definitions(db, DEFINITIONS.c.id == row["id"])
 
     async def _delete_all_definitions(self, call: ApiRequest, kind: str) -> None:
         async with self._database.write() as db:
-            within = await open_namespace(call, db, rule="delete_metadef_namespace")
-            _check_open(within)
-            await metadefs_db.delete_all_definitions(db, within["id"], kind)
+            namespace = await open_namespace(call, db, rule="delete_metadef_namespace")
+            _check_open(namespace)
+            await metadefs_db.delete_all_definitions(db, namespace["id"], kind)
 
 
 class Objects(Definitions):
     """Handlers for `/v2/metadefs/namespaces/{namespace}/objects`."""
 
     def routes(self) -> list[Route]:
-        top, item_path = f"{TOP}/objects", f"{TOP}/objects/{{object_name}}"
+        base_path, item_path = f"{TOP}/objects", f"{TOP}/objects/{{object_name}}"
         return [
-            Route("GET", top, "get_metadef_objects", self.list),
-            Route("POST", top, "add_metadef_object", self.create, 201),
-            Route("DELETE", top, "delete_metadef_namespace", self.delete_all, 204),
+            Route("GET", base_path, "get_metadef_objects", self.list),
+            Route("POST", base_path, "add_metadef_object", self.create, 201),
+            Route("DELETE", base_path, "delete_metadef_namespace", self.delete_all, 204),
             Route("GET", item_path, "get_metadef_object", self.show),
             Route("PUT", item_path, "modify_metadef_object", self.update),
             Route("DELETE", item_path, "delete_metadef_object", self.delete, 204),
@@ -89,29 +89,29 @@ class Objects(Definitions):
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the namespace's objects."""
-        within, definitions = await self._list_definitions(call, OBJECT)
-        objects = [render_object(within["namespace"], row) for row in definitions]
+        namespace, definitions = await self._list_definitions(call, OBJECT)
+        objects = [render_object(namespace["namespace"], row) for row in definitions]
         return {"objects": objects, "schema": "v2/schemas/metadefs/objects"}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one object."""
-        within, row = await self._get_definition(call, OBJECT, call.variables["object_name"])
-        return render_object(within["namespace"], row)
+        namespace, row = await self._get_definition(call, OBJECT, call.variables["object_name"])
+        return render_object(namespace["namespace"], row)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create an object."""
-        within, row = await self._create_definition(
+        namespace, row = await self._create_definition(
             call, OBJECT, validated_body(call, CHECK_OBJECT)
         )
-        return render_object(within["namespace"], row)
+        return render_object(namespace["namespace"], row)
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace an object."""
         body = validated_body(call, CHECK_OBJECT)
-        within, row = await self._replace_definition(
+        namespace, row = await self._replace_definition(
             call, OBJECT, call.variables["object_name"], body
         )
-        return render_object(within["namespace"], row)
+        return render_object(namespace["namespace"], row)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an object."""
@@ -126,11 +126,11 @@ class Properties(Definitions):
     """Handlers for `/v2/metadefs/namespaces/{namespace}/properties`."""
 
     def routes(self) -> list[Route]:
-        top, item_path = f"{TOP}/properties", f"{TOP}/properties/{{property_name}}"
+        base_path, item_path = f"{TOP}/properties", f"{TOP}/properties/{{property_name}}"
         return [
-            Route("GET", top, "get_metadef_properties", self.list),
-            Route("POST", top, "add_metadef_property", self.create, 201),
-            Route("DELETE", top, "delete_metadef_namespace", self.delete_all, 204),
+            Route("GET", base_path, "get_metadef_properties", self.list),
+            Route("POST", base_path, "add_metadef_property", self.create, 201),
+            Route("DELETE", base_path, "delete_metadef_namespace", self.delete_all, 204),
             Route("GET", item_path, "get_metadef_property", self.show),
             Route("PUT", item_path, "modify_metadef_property", self.update),
             Route("DELETE", item_path, "remove_metadef_property", self.delete, 204),
@@ -146,10 +146,10 @@ class Properties(Definitions):
         name, kind = call.variables["property_name"], call.query.get("resource_type")
         if kind is not None:
             async with self._database.read() as db:
-                within = await open_namespace(call, db)
-                applied = await metadefs_db.associations(db, within["id"])
+                namespace = await open_namespace(call, db)
+                associations = await metadefs_db.associations(db, namespace["id"])
             prefix = next(
-                (association["prefix"] for association in applied if association["name"] == kind),
+                (association["prefix"] for association in associations if association["name"] == kind),
                 None,
             )
             if not prefix or not name.startswith(prefix):
@@ -190,11 +190,11 @@ class MetadefTags(Definitions):
     """Handlers for `/v2/metadefs/namespaces/{namespace}/tags`."""
 
     def routes(self) -> list[Route]:
-        top, item_path = f"{TOP}/tags", f"{TOP}/tags/{{tag_name}}"
+        base_path, item_path = f"{TOP}/tags", f"{TOP}/tags/{{tag_name}}"
         return [
-            Route("GET", top, "get_metadef_tags", self.list),
-            Route("POST", top, "add_metadef_tags", self.replace, 201),
-            Route("DELETE", top, "delete_metadef_tags", self.delete_all, 204),
+            Route("GET", base_path, "get_metadef_tags", self.list),
+            Route("POST", base_path, "add_metadef_tags", self.replace, 201),
+            Route("DELETE", base_path, "delete_metadef_tags", self.delete_all, 204),
             Route("GET", item_path, "get_metadef_tag", self.show),
             Route("POST", item_path, "add_metadef_tag", self.create, 201),
             Route("PUT", item_path, "modify_metadef_tag", self.update),
@@ -214,11 +214,11 @@ class MetadefTags(Definitions):
             raise bad_request("A tag is given twice.")
         append = (call.request.header("x-openstack-append") or "").lower() in {"true", "1", "yes"}
         async with self._database.write() as db:
-            within = await open_namespace(call, db)
+            namespace = await open_namespace(call, db)
             if not append:
-                await metadefs_db.delete_all_definitions(db, within["id"], TAG)
+                await metadefs_db.delete_all_definitions(db, namespace["id"], TAG)
             for name in names:
-                await self._add(db, within, TAG, {"name": name})
+                await self._add(db, namespace, TAG, {"name": name})
         return ApiResponse({"tags": [{"name": name} for name in names]})
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -251,9 +251,9 @@ def _tag(row: Row) -> dict[str, Any]:
     return {"name": row["name"]}
 
 
-def _check_open(within: Row) -> None:
-    if within["protected"]:
+def _check_open(namespace: Row) -> None:
+    if namespace["protected"]:
         raise forbidden(
-            f"Metadata definition namespace {within['namespace']} is protected and cannot be "
+            f"Metadata definition namespace {namespace['namespace']} is protected and cannot be "
             "changed."
         )

@@ -27,10 +27,10 @@ class Images:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, image_path = "/v2/images", "/v2/images/{image_id}"
+        base_path, image_path = "/v2/images", "/v2/images/{image_id}"
         return [
-            Route("GET", top, "get_images", self.list),
-            Route("POST", top, "add_image", self.create, 201),
+            Route("GET", base_path, "get_images", self.list),
+            Route("POST", base_path, "add_image", self.create, 201),
             Route("GET", image_path, "get_image", self.show),
             Route("PATCH", image_path, "modify_image", self.update),
             Route("DELETE", image_path, "delete_image", self.delete, 204),
@@ -102,13 +102,13 @@ class Images:
         The image's owner also sees other projects' tasks, but without their input, which can
         contain source URLs and credentials. Administrators and services see all tasks.
         """
-        project_id, everything = call.identity.project_id, access.can_see_all_projects(call)
+        project_id, all_projects = call.identity.project_id, access.can_see_all_projects(call)
         async with self._database.read() as db:
             image = await access.open_image(call, db)
-            done = await tasks.list_for_image(db, image.row["id"])
+            task_rows = await tasks.list_for_image(db, image.row["id"])
         visible_tasks = []
-        for row in done:
-            if everything or row["owner"] == project_id:
+        for row in task_rows:
+            if all_projects or row["owner"] == project_id:
                 visible_tasks.append(view.image_task(row))
             elif image.row["owner"] == project_id:
                 visible_tasks.append({**view.image_task(row), "input": {}})
@@ -122,16 +122,16 @@ class Images:
         """Reactivate an image, allowing downloads again."""
         await self._set_status(call, states.DEACTIVATED, states.ACTIVE)
 
-    async def _set_status(self, call: ApiRequest, status: str, to: str) -> None:
+    async def _set_status(self, call: ApiRequest, status: str, new_status: str) -> None:
         async with self._database.write() as db:
             image = await access.open_image(call, db)
-            if image.row["status"] == to:
+            if image.row["status"] == new_status:
                 return
             if image.row["status"] != status:
                 raise bad_request(
-                    f"Image status transition from {image.row['status']} to {to} is not allowed"
+                    f"Image status transition from {image.row['status']} to {new_status} is not allowed"
                 )
-            await images.move(db, image.row, to, self._service.now_us())
+            await images.move(db, image.row, new_status, self._service.now_us())
 
 
 def _link(fields: list[tuple[str, str]]) -> str:

@@ -160,7 +160,7 @@ class Imports:
         """Raise Fault 400 early if the source volume or snapshot does not exist."""
         with suppress(NotFound):
             info = await self._service.volumes.describe(source.volume_id, of=BLOCK_STORAGE)
-            if source.snapshot_id in {pin.id for pin in info.snapshots}:
+            if source.snapshot_id in {snapshot.id for snapshot in info.snapshots}:
                 return
         raise bad_request("There is no such frozen volume.")
 

@@ -31,11 +31,11 @@ class Members:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top = "/v2/images/{image_id}/members"
-        member_path = top + "/{member_id}"
+        base_path = "/v2/images/{image_id}/members"
+        member_path = base_path + "/{member_id}"
         return [
-            Route("GET", top, "get_members", self.list),
-            Route("POST", top, "add_member", self.create),
+            Route("GET", base_path, "get_members", self.list),
+            Route("POST", base_path, "add_member", self.create),
             Route("GET", member_path, "get_member", self.show),
             Route("PUT", member_path, "modify_member", self.update),
             Route("DELETE", member_path, "delete_member", self.delete, 204),

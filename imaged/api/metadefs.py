@@ -104,12 +104,12 @@ class Namespaces:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        top, namespace_path = "/v2/metadefs/namespaces", "/v2/metadefs/namespaces/{namespace}"
+        base_path, namespace_path = "/v2/metadefs/namespaces", "/v2/metadefs/namespaces/{namespace}"
         types = f"{namespace_path}/resource_types"
         add, remove = (f"{verb}_metadef_resource_type_association" for verb in ("add", "remove"))
         return [
-            Route("GET", top, "get_metadef_namespaces", self.list),
-            Route("POST", top, "add_metadef_namespace", self.create, 201),
+            Route("GET", base_path, "get_metadef_namespaces", self.list),
+            Route("POST", base_path, "add_metadef_namespace", self.create, 201),
             Route("GET", namespace_path, "get_metadef_namespace", self.show),
             Route("PUT", namespace_path, "modify_metadef_namespace", self.update),
             Route("DELETE", namespace_path, "delete_metadef_namespace", self.delete, 204),
@@ -126,7 +126,7 @@ class Namespaces:
         visibility = query.get("visibility")
         if visibility not in {None, "", "public", "private"}:
             raise bad_request(f"Invalid visibility value: {str(visibility)[:80]}")
-        wanted_types = [name for name in (query.get("resource_types") or "").split(",") if name]
+        requested_types = [name for name in (query.get("resource_types") or "").split(",") if name]
         async with self._database.read() as db:
             visible_rows = [
                 row
@@ -134,14 +134,14 @@ class Namespaces:
                 if call.is_allowed("get_metadef_namespace", policy_target(row))
                 and visibility in {None, "", row["visibility"]}
             ]
-            applied = {
+            associations_by_id = {
                 row["id"]: await metadefs_db.associations(db, row["id"]) for row in visible_rows
             }
-        if wanted_types:
+        if requested_types:
             visible_rows = [
                 row
                 for row in visible_rows
-                if any(association["name"] in wanted_types for association in applied[row["id"]])
+                if any(association["name"] in requested_types for association in associations_by_id[row["id"]])
             ]
         marker = query.marker()
         ids_by_name = {row["namespace"]: row["id"] for row in visible_rows}
@@ -155,7 +155,7 @@ class Namespaces:
         )
         items = []
         for row in page.rows:
-            types = [render_association(association) for association in applied[row["id"]]]
+            types = [render_association(association) for association in associations_by_id[row["id"]]]
             extra = {"resource_type_associations": types} if types else {}
             items.append({**render_namespace(row), **extra})
         return _page(call, items, page.next)
@@ -247,10 +247,10 @@ class Namespaces:
         call.allow(None, {"project_id": call.identity.project_id, "visibility": "public"})
         async with self._database.read() as db:
             names = await metadefs_db.resource_types(db)
-        moment = times.format_time(0)
+        timestamp = times.format_time(0)
         return {
             "resource_types": [
-                {"name": name, "created_at": moment, "updated_at": moment} for name in names
+                {"name": name, "created_at": timestamp, "updated_at": timestamp} for name in names
             ]
         }
 
@@ -297,14 +297,14 @@ def _prefixed(definition: dict[str, Any], prefix: str) -> dict[str, Any]:
     }
 
 
-def _page(call: ApiRequest, items: list[dict[str, Any]], following: str | None) -> dict[str, Any]:
-    top = "/v2/metadefs/namespaces"
+def _page(call: ApiRequest, items: list[dict[str, Any]], next_marker: str | None) -> dict[str, Any]:
+    base_path = "/v2/metadefs/namespaces"
     fields = [field for field in call.query.fields if field[0] != "marker"]
     body: dict[str, Any] = {
         "namespaces": items,
-        "first": top + (f"?{urlencode(fields)}" if fields else ""),
+        "first": base_path + (f"?{urlencode(fields)}" if fields else ""),
         "schema": "/v2/schemas/metadefs/namespaces",
     }
-    if following is not None:
-        body["next"] = f"{top}?{urlencode([*fields, ('marker', items[-1]['namespace'])])}"
+    if next_marker is not None:
+        body["next"] = f"{base_path}?{urlencode([*fields, ('marker', items[-1]['namespace'])])}"
     return body

@@ -61,8 +61,8 @@ class Tasks:
             task_rows = await tasks.list_visible(
                 db, call.identity.project_id, admin=access.is_admin(call)
             )
-        fitting = [row for row in task_rows if all(row[name] == filters[name] for name in filters)]
-        page = listing.page(fitting, order, limit=limit, marker=marker)
+        matching = [row for row in task_rows if all(row[name] == filters[name] for name in filters)]
+        page = listing.page(matching, order, limit=limit, marker=marker)
         fields = [field for field in call.query.fields if field[0] != "marker"]
         body: dict[str, Any] = {
             "tasks": [view.task_stub(row) for row in page.rows],

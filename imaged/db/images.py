@@ -162,11 +162,11 @@ async def list_visible(
         )
     ]
     page = listing.page(image_rows, query.order, limit=query.limit, marker=query.marker)
-    names = [row["id"] for row in page.rows]
+    image_ids = [row["id"] for row in page.rows]
     async with database.read() as db:
-        image_rows = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
+        image_rows = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(image_ids)))
     rows_by_id = {row["id"]: row for row in image_rows}
-    return page._replace(rows=[rows_by_id[name] for name in names if name in rows_by_id]), set(
+    return page._replace(rows=[rows_by_id[name] for name in image_ids if name in rows_by_id]), set(
         shared
     )
 
@@ -220,26 +220,26 @@ async def change(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:
     return {**row, **changes}
 
 
-async def move(db: Connection, row: Row, to: str, now_us: int, **changes: Any) -> Row:
+async def move(db: Connection, row: Row, new_status: str, now_us: int, **changes: Any) -> Row:
     """Change an image's status and return the updated row.
 
     Raises:
         Fault: 409 if the transition is not allowed or the status changed concurrently.
     """
-    states.check_transition(row["status"], to)
+    states.check_transition(row["status"], new_status)
     changed(db, "image", row["id"])
-    changes |= {"status": to, "updated_us": now_us}
-    same = (TABLE.c.id == row["id"], TABLE.c.status == row["status"])
-    if not await rows.update_where(db, TABLE, changes, *same):
+    changes |= {"status": new_status, "updated_us": now_us}
+    conditions = (TABLE.c.id == row["id"], TABLE.c.status == row["status"])
+    if not await rows.update_where(db, TABLE, changes, *conditions):
         raise conflict(f"Image {row['id']} was modified concurrently.")
-    _record_status_event(db, row, to)
+    _record_status_event(db, row, new_status)
     return {**row, **changes}
 
 
-def _record_status_event(db: Connection, row: Row, to: str) -> None:
-    if to == row["status"]:
+def _record_status_event(db: Connection, row: Row, new_status: str) -> None:
+    if new_status == row["status"]:
         return
-    if to == states.DELETED:
+    if new_status == states.DELETED:
         happened(db, "image", "delete", row)
-    elif to == states.ACTIVE and row["status"] != states.DEACTIVATED:
+    elif new_status == states.ACTIVE and row["status"] != states.DEACTIVATED:
         happened(db, "image", "activate", row)

@@ -79,8 +79,8 @@ async def change(
     if edited["visibility"] != row["visibility"]:
         access.check_visibility(context, row, edited["visibility"], member=image.member)
     _check_formats(row, edited)
-    different = {name: edited[name] for name in row if edited[name] != row[name]}
-    return await images.change(db, row, service.now_us(), **different) if changes else row
+    changed_columns = {name: edited[name] for name in row if edited[name] != row[name]}
+    return await images.change(db, row, service.now_us(), **changed_columns) if changes else row
 
 
 def _apply(service: Service, context: RequestContext, row: Row, change: Change) -> None:
@@ -118,8 +118,8 @@ async def delete(db: Connection, service: Service, row: Row) -> None:
         Fault: 409 if the status does not allow deletion.
     """
     # A caller that still needs the boot form requests it again.
-    waits = row["boot_form"] == states.WANTED
-    changes = {"boot_form": states.NOT_ASKED} if waits else {}
+    conversion_pending = row["boot_form"] == states.WANTED
+    changes = {"boot_form": states.NOT_ASKED} if conversion_pending else {}
     await images.move(db, row, states.DELETED, service.now_us(), **changes)
     await job_queue.JOBS.end_for(db, row["id"], *job_queue.DATA_JOBS)
     await job_queue.add(

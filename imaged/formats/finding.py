@@ -38,9 +38,9 @@ Parser = Generator[ReadRequest, bytes, Finding]
 def run(parser: Parser, data: bytes) -> Finding:
     """Run a parser on bytes in memory."""
     try:
-        need = next(parser)
+        request = next(parser)
         while True:
-            need = parser.send(data[need.offset : need.offset + need.length])
+            request = parser.send(data[request.offset : request.offset + request.length])
     except StopIteration as done:
         finding: Finding = done.value
         return finding

@@ -38,9 +38,9 @@ def is_installed() -> bool:
 class Converter:
     """Converter of images to raw format that runs one conversion at a time."""
 
-    def __init__(self, service: Service, contents: Contents) -> None:
+    def __init__(self, service: Service, image_store: Contents) -> None:
         self._service = service
-        self._contents = contents
+        self._contents = image_store
         self._lock = FairLock()
 
     async def convert(self, row: Row) -> int:
@@ -130,11 +130,11 @@ class Converter:
             for begin, length in await self._service.env.offload(lambda: list(target.data_runs())):
                 for offset in range(begin, begin + length, PIECE_BYTES):
                     count = min(PIECE_BYTES, begin + length - offset)
-                    piece = await self._service.env.offload(
+                    chunk = await self._service.env.offload(
                         lambda offset=offset, count=count: target.read(offset, count)  # type: ignore[misc]
                     )
-                    for start, run in data_runs(piece):
-                        await disk.write(offset + start, memoryview(piece)[start : start + run])
+                    for start, run in data_runs(chunk):
+                        await disk.write(offset + start, memoryview(chunk)[start : start + run])
             await disk.flush()
         finally:
             await disk.close()

@@ -16,13 +16,13 @@ async def inspect_volume(disk: Disk, size: int) -> Finding:
     """
     parser = detect(size)
     try:
-        need = next(parser)
+        request = next(parser)
         for _ in range(READ_COUNT_MAX):
-            end = min(need.offset + min(need.length, READ_BYTES_MAX), size)
+            end = min(request.offset + min(request.length, READ_BYTES_MAX), size)
             data = (
-                bytes(await disk.read(need.offset, end - need.offset)) if need.offset < end else b""
+                bytes(await disk.read(request.offset, end - request.offset)) if request.offset < end else b""
             )
-            need = parser.send(data)
+            request = parser.send(data)
     except StopIteration as done:
         finding: Finding = done.value
         return finding

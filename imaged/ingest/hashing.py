@@ -24,23 +24,23 @@ async def hash_contents(service: Service, job: Row) -> Finish:
     image_id = job["subject_id"]
     async with service.database.read() as db:
         row = await images.get(db, image_id)
-        promised = expected_hash_of(await tasks.list_pending_location_tasks(db, image_id))
+        expected = expected_hash_of(await tasks.list_pending_location_tasks(db, image_id))
     if row is None:
         raise images.image_not_found(image_id)
     stored = await Contents(service).digest(row["volume_id"], row["size"])
-    mismatch = hash_mismatch_message(promised, stored.hash_value)
+    mismatch = hash_mismatch_message(expected, stored.hash_value)
 
     async def finish(db: Connection) -> None:
-        now = await images.get(db, image_id)
-        if now is None or now["volume_id"] != row["volume_id"]:
+        current = await images.get(db, image_id)
+        if current is None or current["volume_id"] != row["volume_id"]:
             return
         changes = columns(stored)
-        if now["status"] == states.IMPORTING and mismatch:
+        if current["status"] == states.IMPORTING and mismatch:
             await job_queue.discard(db, service, row["volume_id"])
             changes = {**EMPTY, "status": states.QUEUED}
-        elif now["status"] == states.IMPORTING:
+        elif current["status"] == states.IMPORTING:
             changes["status"] = states.ACTIVE
-        await images.change(db, now, service.now_us(), **changes)
+        await images.change(db, current, service.now_us(), **changes)
         await finish_tasks(db, service, image_id, mismatch)
 
     return finish
@@ -70,8 +70,8 @@ def expected_hash_of(location_tasks: list[Row]) -> str | None:
     return next((task["input"].get("validation_data") for task in location_tasks), None)
 
 
-def hash_mismatch_message(promised: str | None, actual: str) -> str:
+def hash_mismatch_message(expected: str | None, actual: str) -> str:
     """Return an error message if an expected hash does not match, otherwise ""."""
-    if promised is None or promised == actual:
+    if expected is None or expected == actual:
         return ""
-    return f"os_hash_value: ({promised}) not matched with actual os_hash_value: ({actual})"
+    return f"os_hash_value: ({expected}) not matched with actual os_hash_value: ({actual})"

@@ -42,9 +42,9 @@ WAITING = frozenset({states.IMPORTING, states.QUEUED, states.UPLOADING})
 class Importer:
     """Job handler for import tasks."""
 
-    def __init__(self, service: Service, intake: Uploader, fetcher: Fetcher) -> None:
+    def __init__(self, service: Service, uploader: Uploader, fetcher: Fetcher) -> None:
         self._service = service
-        self._uploader = intake
+        self._uploader = uploader
         self._fetcher = fetcher
 
     async def perform(self, service: Service, job: Row) -> Finish:
@@ -153,14 +153,14 @@ async def with_progress(service: Service, task_id: str, download: Download) -> A
 
     Glance reports progress in the same way.
     """
-    count, told_us = 0, service.now_us()
-    async for piece in download.chunks:
-        yield piece
-        count += len(piece)
+    count, last_report_us = 0, service.now_us()
+    async for chunk in download.chunks:
+        yield chunk
+        count += len(chunk)
         now_us = service.now_us()
-        if now_us - told_us < PROGRESS_EVERY_US:
+        if now_us - last_report_us < PROGRESS_EVERY_US:
             continue
-        told_us = now_us
+        last_report_us = now_us
         total_suffix = f" of {download.length // MIB}" if download.length else ""
         changes = {"message": f"Copied {count // MIB}{total_suffix} MiB", "updated_us": now_us}
         async with service.database.write() as db:

@@ -64,18 +64,18 @@ class Claim(NamedTuple):
 class Uploader:
     """Handler of direct uploads, staged uploads and the final steps of an import."""
 
-    def __init__(self, service: Service, contents: Contents, worker: Worker[Service]) -> None:
+    def __init__(self, service: Service, image_store: Contents, worker: Worker[Service]) -> None:
         self._service = service
-        self._contents = contents
+        self._contents = image_store
         self._worker = worker
 
     async def claim(self, db: Connection, row: Row, status: str) -> Claim:
         """Reserve an image for this request's upload, or raise Fault 409."""
-        service, began_s = self._service, asyncio.get_running_loop().time()
+        service, started_s = self._service, asyncio.get_running_loop().time()
         volume_id = service.new_volume_id()
         row = await images.move(db, row, status, service.now_us(), volume_id=volume_id)
         job = job_queue.job(service, job_queue.INTAKE, row["id"], row["owner"], volume_id=volume_id)
-        return Claim(row, await self._worker.begin(db, job), began_s)
+        return Claim(row, await self._worker.begin(db, job), started_s)
 
     async def upload(
         self, claim: Claim, chunks: AsyncIterator[bytes], size_hint: int | None
@@ -161,16 +161,16 @@ class Uploader:
         return stored
 
     async def _enforce_quota(
-        self, row: Row, chunks: AsyncIterator[bytes], announced: int
+        self, row: Row, chunks: AsyncIterator[bytes], declared_size: int
     ) -> AsyncIterator[bytes]:
         """Yield the chunks, raising Fault 413 once they exceed the project's quota."""
-        count, room = 0, 0.0
-        async for piece in chunks:
-            count += len(piece)
-            if count > room:
+        count, quota_bytes = 0, 0.0
+        async for chunk in chunks:
+            count += len(chunk)
+            if count > quota_bytes:
                 async with self._service.database.read() as db:
-                    room = await limits.check_bytes(db, row, max(count, announced))
-            yield piece
+                    quota_bytes = await limits.check_bytes(db, row, max(count, declared_size))
+            yield chunk
 
     async def finish(self, row: Row, stored: Stored) -> int | None:
         """Screen and freeze the stored data, and return its virtual size.
@@ -195,27 +195,27 @@ class Uploader:
         return finding
 
 
-async def undo(db: Connection, service: Service, intake: Row) -> None:
+async def undo(db: Connection, service: Service, job_row: Row) -> None:
     """Return the image to `queued` and discard the volume of this upload attempt."""
-    row, volume_id = await images.get(db, intake["subject_id"]), intake["parameters"]["volume_id"]
+    row, volume_id = await images.get(db, job_row["subject_id"]), job_row["parameters"]["volume_id"]
     if row is not None and row["volume_id"] == volume_id:
         await images.change(db, row, service.now_us(), status=states.QUEUED, **EMPTY)
     await job_queue.discard(db, service, volume_id)
 
 
-async def roll_back_abandoned(service: Service, intake: Row) -> Finish:
+async def roll_back_abandoned(service: Service, job_row: Row) -> Finish:
     """Job handler that rolls back an upload whose request no longer holds the job."""
 
     async def finish(db: Connection) -> None:
-        await undo(db, service, intake)
+        await undo(db, service, job_row)
 
     return finish
 
 
 def boot_form(row: Row) -> str:
     """Return an image's `boot_form` state: WANTED if its format needs conversion."""
-    how = bootable(row["disk_format"], row["container_format"])
-    return states.WANTED if how in CONVERTED else str(row["boot_form"])
+    source_format = bootable(row["disk_format"], row["container_format"])
+    return states.WANTED if source_format in CONVERTED else str(row["boot_form"])
 
 
 def columns(stored: Stored) -> dict[str, Any]:

@@ -111,23 +111,23 @@ async def _find_definition(db: Connection, namespace_id: str, kind: str, name: s
     return await rows.fetch_one(db, statement)
 
 
-async def definition(db: Connection, within: Row, kind: str, name: str) -> Row:
+async def definition(db: Connection, namespace_row: Row, kind: str, name: str) -> Row:
     """Return a definition by kind and name, or raise Fault 404."""
-    row = await _find_definition(db, within["id"], kind, name)
+    row = await _find_definition(db, namespace_row["id"], kind, name)
     if row is None:
         raise Fault(
             404,
             f"The metadata definition {kind} with name={name} was not found in "
-            f"namespace={within['namespace']}.",
+            f"namespace={namespace_row['namespace']}.",
         )
     return row
 
 
-def new_definition(row_id: str, within: Row, kind: str, body: Row, now_us: int) -> Row:
+def new_definition(row_id: str, namespace_row: Row, kind: str, body: Row, now_us: int) -> Row:
     """Return the row for a new definition."""
     return {
         "id": row_id,
-        "namespace_id": within["id"],
+        "namespace_id": namespace_row["id"],
         "kind": kind,
         "name": body["name"],
         "body": {key: value for key, value in body.items() if key != "name"},
@@ -136,29 +136,29 @@ def new_definition(row_id: str, within: Row, kind: str, body: Row, now_us: int) 
     }
 
 
-async def create_definition(db: Connection, within: Row, row: Row) -> None:
+async def create_definition(db: Connection, namespace_row: Row, row: Row) -> None:
     """Insert a definition, or raise Fault 409 if its name is in use."""
-    if await _find_definition(db, within["id"], row["kind"], row["name"]) is not None:
-        raise duplicate_error(within, row["kind"], row["name"])
+    if await _find_definition(db, namespace_row["id"], row["kind"], row["name"]) is not None:
+        raise duplicate_error(namespace_row, row["kind"], row["name"])
     await rows.insert(db, DEFINITIONS, row)
 
 
-def duplicate_error(within: Row, kind: str, name: str) -> Fault:
+def duplicate_error(namespace_row: Row, kind: str, name: str) -> Fault:
     """Return the 409 Fault for a duplicate definition."""
     return conflict(
         f"A metadata definition {kind} with name={name} already exists in "
-        f"namespace={within['namespace']}."
+        f"namespace={namespace_row['namespace']}."
     )
 
 
-async def replace_definition(db: Connection, within: Row, old: Row, body: Row, now_us: int) -> Row:
+async def replace_definition(db: Connection, namespace_row: Row, old: Row, body: Row, now_us: int) -> Row:
     """Replace and possibly rename a definition; raise Fault 409 if the name is used."""
     name = body["name"]
     if (
         name != old["name"]
-        and await _find_definition(db, within["id"], old["kind"], name) is not None
+        and await _find_definition(db, namespace_row["id"], old["kind"], name) is not None
     ):
-        raise duplicate_error(within, old["kind"], name)
+        raise duplicate_error(namespace_row, old["kind"], name)
     changes = {
         "name": name,
         "body": {key: value for key, value in body.items() if key != "name"},
@@ -186,23 +186,23 @@ async def associations(db: Connection, namespace_id: str) -> list[Row]:
     return await rows.fetch_all(db, statement.order_by(ASSOCIATIONS.c.name))
 
 
-async def associate(db: Connection, within: Row, row: Row) -> None:
+async def associate(db: Connection, namespace_row: Row, row: Row) -> None:
     """Associate a namespace with a resource type, or raise Fault 409 if it already is."""
-    for other in await associations(db, within["id"]):
+    for other in await associations(db, namespace_row["id"]):
         if other["name"] == row["name"]:
             raise conflict(
                 "The metadata definition resource-type association of "
-                f"resource-type={row['name']} to namespace={within['namespace']} already "
+                f"resource-type={row['name']} to namespace={namespace_row['namespace']} already "
                 "exists."
             )
     await rows.insert(db, ASSOCIATIONS, row)
 
 
-def new_association(row_id: str, within: Row, body: dict[str, Any], now_us: int) -> Row:
+def new_association(row_id: str, namespace_row: Row, body: dict[str, Any], now_us: int) -> Row:
     """Return the row for a new resource type association."""
     return {
         "id": row_id,
-        "namespace_id": within["id"],
+        "namespace_id": namespace_row["id"],
         "name": body["name"],
         "prefix": body.get("prefix"),
         "properties_target": body.get("properties_target"),

@@ -19,8 +19,8 @@ FLAVOR, AGGREGATE = "OS::Nova::Flavor", "OS::Nova::Aggregate"
 
 def choice(title: str, description: str, *values: str) -> Row:
     """Return a string property limited to `values`, or unrestricted without any."""
-    among = {"enum": list(values)} if values else {}
-    return {"title": title, "description": description, "type": "string", **among}
+    enum = {"enum": list(values)} if values else {}
+    return {"title": title, "description": description, "type": "string", **enum}
 
 
 def trait(description: str) -> Row:

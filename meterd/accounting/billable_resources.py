@@ -40,8 +40,8 @@ class BillableState(NamedTuple):
     @property
     def billable_fields(self) -> Row:
         """The fields whose change starts a new usage row."""
-        names = "project_id", "product", "quantity", "details"
-        return {name: getattr(self, name) for name in names}
+        resource_ids = "project_id", "product", "quantity", "details"
+        return {name: getattr(self, name) for name in resource_ids}
 
 
 def _server(row: Row) -> BillableState:
@@ -70,9 +70,9 @@ def _floating_ip(row: Row) -> BillableState:
 
 
 def _with_type(table: sa.Table) -> sa.Select[Any]:
-    kinds = volume_type.c.id == table.c.volume_type_id
+    type_join = volume_type.c.id == table.c.volume_type_id
     statement = sa.select(table, volume_type.c.name.label("type_name")).outerjoin(
-        volume_type, kinds
+        volume_type, type_join
     )
     # Service-owned volumes are server disks, which are billed through the flavor.
     return statement.where(table.c.consumes_quota, table.c.project_id != SERVICE.project_id)
@@ -96,15 +96,15 @@ KINDS: Mapping[str, Kind] = {
 
 
 async def billable_resources(
-    db: Connection, kind: str, names: Collection[str] | None = None
+    db: Connection, kind: str, resource_ids: Collection[str] | None = None
 ) -> dict[str, BillableState]:
-    """Return billable resources of one type by ID, limited to `names` if given."""
-    table, statement, read = KINDS[kind]
-    if names is None:
-        return {row["id"]: read(row) for row in await rows.fetch_all(db, statement)}
-    holdings: dict[str, BillableState] = {}
-    ordered = sorted(names)
+    """Return billable resources of one type by ID, limited to `resource_ids` if given."""
+    table, statement, to_state = KINDS[kind]
+    if resource_ids is None:
+        return {row["id"]: to_state(row) for row in await rows.fetch_all(db, statement)}
+    states_by_id: dict[str, BillableState] = {}
+    ordered = sorted(resource_ids)
     for at in range(0, len(ordered), BATCH_SIZE):
         batch_query = statement.where(table.c.id.in_(ordered[at : at + BATCH_SIZE]))
-        holdings |= {row["id"]: read(row) for row in await rows.fetch_all(db, batch_query)}
-    return holdings
+        states_by_id |= {row["id"]: to_state(row) for row in await rows.fetch_all(db, batch_query)}
+    return states_by_id

@@ -18,9 +18,9 @@ CATEGORIES = {
 HOUR_S = 3600
 
 
-def _time(written: str) -> str:
+def _time(timestamp: str) -> str:
     """Truncate a UTC timestamp to whole seconds, as FOCUS requires."""
-    return f"{written[:19]}Z"
+    return f"{timestamp[:19]}Z"
 
 
 GIB = 1 << 30
@@ -39,12 +39,12 @@ def focus_row(
     units = f"{(Decimal(charge['seconds']) * quantity_of(charge) / HOUR_S).normalize():f}"
     unit = "GiB-Hours" if charge["unit"] == "GiB-hour" else "Hours"
     product = charge["product"] or charge["kind"]
-    money = dict.fromkeys(
+    costs = dict.fromkeys(
         ("BilledCost", "ContractedCost", "EffectiveCost", "ListCost"), charge["cost"]
     )
     return {
         "AvailabilityZone": "",
-        **money,
+        **costs,
         "BillingAccountId": charge["project_id"],
         "BillingAccountName": charge["project_name"],
         "BillingCurrency": currency,

@@ -133,9 +133,9 @@ _Loader.yaml_implicit_resolvers = {
 }
 
 
-def prices_of(written: str) -> Prices:
+def prices_of(source: str) -> Prices:
     """Parse a price file, or raise Refused with the line number of the error."""
-    document = read(written, CHECK, _Loader)
+    document = read(source, CHECK, _Loader)
     lists = [
         PriceList(entry["from"], {name: entry[name] for name in entry if name != "from"})
         for entry in document["prices"]
@@ -150,13 +150,13 @@ def load(directory: Path | None) -> Prices:
         Refused: The file is unreadable or invalid.
     """
     try:
-        written = "" if directory is None else (directory / FILE).read_text("utf-8")
+        source = "" if directory is None else (directory / FILE).read_text("utf-8")
     except FileNotFoundError:
         return NO_PRICES
     except (OSError, UnicodeDecodeError) as error:
         raise Refused("BadPrices", f"{FILE}: {error}") from None
     try:
-        return prices_of(written) if written else NO_PRICES
+        return prices_of(source) if source else NO_PRICES
     except Refused as error:
         raise Refused("BadPrices", f"{FILE}, {error.message}") from None
 
@@ -173,11 +173,11 @@ def charges(row: Row, start_us: int, end_us: int, prices: Prices) -> list[Charge
     edges = [start_us, *changes, end_us] if start_us < end_us else []
     period_charges = []
     for first, last in itertools.pairwise(edges):
-        now = next(
+        current_list = next(
             (price_list for price_list in reversed(prices.lists) if price_list.start_us <= first),
             None,
         )
-        price = None if now is None else now.unit_price(row["kind"], row["product"])
+        price = None if current_list is None else current_list.unit_price(row["kind"], row["product"])
         units = Fraction((last - first) * row["quantity"], HOUR_US * UNITS[row["kind"]][1])
         period_charges.append(Charge(first, last, price, units * (price or 0)))
     return period_charges

@@ -56,37 +56,37 @@ class UsageRecorder:
     async def _write(
         self, db: Connection, kind: str, names: Collection[str], *, begins_now: bool = False
     ) -> None:
-        now = await billable_resources(db, kind, names)
+        current = await billable_resources(db, kind, names)
         now_us = self._service.now_us()
-        same = (usage.c.kind == kind, usage.c.resource_id.in_(sorted(names)))
-        usage_rows = await rows.fetch_all(db, sa.select(usage).where(*same))
+        conditions = (usage.c.kind == kind, usage.c.resource_id.in_(sorted(names)))
+        usage_rows = await rows.fetch_all(db, sa.select(usage).where(*conditions))
         open_rows = {row["resource_id"]: row for row in usage_rows if row["end_us"] is None}
-        before: dict[str, list[Row]] = {}
+        rows_by_resource: dict[str, list[Row]] = {}
         for row in usage_rows:
-            before.setdefault(row["resource_id"], []).append(row)
+            rows_by_resource.setdefault(row["resource_id"], []).append(row)
         for name in sorted(names):
-            holding = now.get(name)
-            if _is_current(open_rows.get(name), holding):
+            state = current.get(name)
+            if _is_current(open_rows.get(name), state):
                 continue
-            for row in before.get(name, ()):
+            for row in rows_by_resource.get(name, ()):
                 # A future end time was written by a clock that was ahead.
                 if row["end_us"] is None or row["end_us"] > now_us:
                     end_us = max(now_us, row["start_us"])
                     await rows.update(db, usage, row["id"], {"end_us": end_us})
-            if holding is not None:
-                start_us = now_us if begins_now or name in before else holding.since_us
-                await rows.insert(db, usage, await self._row(db, kind, name, holding, start_us))
+            if state is not None:
+                start_us = now_us if begins_now or name in rows_by_resource else state.since_us
+                await rows.insert(db, usage, await self._row(db, kind, name, state, start_us))
 
     async def _row(
-        self, db: Connection, kind: str, name: str, holding: BillableState, start_us: int
+        self, db: Connection, kind: str, name: str, state: BillableState, start_us: int
     ) -> Row:
-        owner = await rows.by_id(db, identity.project, holding.project_id)
+        owner = await rows.by_id(db, identity.project, state.project_id)
         return {
-            **holding.billable_fields,
+            **state.billable_fields,
             "id": self._service.new_id(),
             "kind": kind,
             "resource_id": name,
-            "name": holding.name[:NAME_CHARS],
+            "name": state.name[:NAME_CHARS],
             "project_name": "" if owner is None else owner["name"],
             "start_us": start_us,
             "end_us": None,
@@ -112,22 +112,22 @@ class UsageRecorder:
         count = 0
         for kind in KINDS:
             async with self._database.read() as db:
-                now = await billable_resources(db, kind)
-                lasts = sa.select(usage).where(usage.c.kind == kind, usage.c.end_us.is_(None))
-                open_rows = {row["resource_id"]: row for row in await rows.fetch_all(db, lasts)}
-            wrong = [
+                current = await billable_resources(db, kind)
+                open_query = sa.select(usage).where(usage.c.kind == kind, usage.c.end_us.is_(None))
+                open_rows = {row["resource_id"]: row for row in await rows.fetch_all(db, open_query)}
+            outdated_ids = [
                 name
-                for name in sorted(now.keys() | open_rows.keys())
-                if not _is_current(open_rows.get(name), now.get(name))
+                for name in sorted(current.keys() | open_rows.keys())
+                if not _is_current(open_rows.get(name), current.get(name))
             ]
-            if wrong and open_rows:
+            if outdated_ids and open_rows:
                 log.warning(
-                    "usage records were out of date for %d resources of type %s", len(wrong), kind
+                    "usage records were out of date for %d resources of type %s", len(outdated_ids), kind
                 )
-            for at in range(0, len(wrong), BATCH_SIZE):
+            for at in range(0, len(outdated_ids), BATCH_SIZE):
                 async with self._database.write() as db:
-                    await self._write(db, kind, wrong[at : at + BATCH_SIZE])
-            count += len(wrong)
+                    await self._write(db, kind, outdated_ids[at : at + BATCH_SIZE])
+            count += len(outdated_ids)
         return count
 
     async def _purge_expired(self) -> None:
@@ -136,8 +136,8 @@ class UsageRecorder:
             await rows.delete(db, usage, usage.c.end_us < until_us)
 
 
-def _is_current(row: Row | None, holding: BillableState | None) -> bool:
+def _is_current(row: Row | None, state: BillableState | None) -> bool:
     """Return True if an open usage row matches the resource, or both are absent."""
-    if row is None or holding is None:
-        return row is None and holding is None
-    return all(row[name] == value for name, value in holding.billable_fields.items())
+    if row is None or state is None:
+        return row is None and state is None
+    return all(row[name] == value for name, value in state.billable_fields.items())

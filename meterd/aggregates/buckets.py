@@ -49,8 +49,8 @@ def start(timestamp: int, step: Step) -> int:
 
 def _sum(values: Values, first: Times, counts: Times) -> Values:
     del first
-    inside = np.repeat(np.arange(counts.size), counts)
-    return np.bincount(inside, weights=values, minlength=counts.size).astype(np.float64)
+    bucket_indexes = np.repeat(np.arange(counts.size), counts)
+    return np.bincount(bucket_indexes, weights=values, minlength=counts.size).astype(np.float64)
 
 
 def _mean(values: Values, first: Times, counts: Times) -> Values:
@@ -63,8 +63,8 @@ def _std(values: Values, first: Times, counts: Times) -> Values:
 
 
 def _sorted_per_bucket(values: Values, counts: Times) -> Values:
-    inside = np.repeat(np.arange(counts.size), counts)
-    return values[np.lexsort((values, inside))]
+    bucket_indexes = np.repeat(np.arange(counts.size), counts)
+    return values[np.lexsort((values, bucket_indexes))]
 
 
 def _median(values: Values, first: Times, counts: Times) -> Values:
@@ -128,14 +128,14 @@ def aggregated(series: Series, step: Step, method: str) -> Series:
         timestamps, values, method = timestamps[1:], np.diff(values), method.removeprefix(RATE)
     if len(timestamps) == 0:
         return Series(timestamps, values)
-    inside = starts(timestamps, step)
-    first = np.flatnonzero(np.append(True, inside[1:] != inside[:-1]))
-    counts = np.diff(np.append(first, len(inside)))
+    step_starts = starts(timestamps, step)
+    first = np.flatnonzero(np.append(True, step_starts[1:] != step_starts[:-1]))
+    counts = np.diff(np.append(first, len(step_starts)))
     if method == "std":
         enough = counts > 1
-        chosen = np.repeat(enough, counts)
-        values, counts, steps = values[chosen], counts[enough], inside[first][enough]
+        mask = np.repeat(enough, counts)
+        values, counts, steps = values[mask], counts[enough], step_starts[first][enough]
         if not len(counts):
             return Series(steps, values)
         return Series(steps, _std(values, np.cumsum(counts) - counts, counts))
-    return Series(inside[first], METHODS[method](values, first, counts))
+    return Series(step_starts[first], METHODS[method](values, first, counts))

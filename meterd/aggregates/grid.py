@@ -35,14 +35,14 @@ def _forward(values: NDArray[np.float64]) -> NDArray[np.float64]:
 
 def filled(values: NDArray[np.float64], fill: Fill) -> NDArray[np.float64]:
     """Fill gaps from adjacent points in time, if `fill` names such a method."""
-    for way in FILLS.get(fill, "") if isinstance(fill, str) else "":
-        values = _forward(values) if way == FORWARD else _forward(values[::-1])[::-1]
+    for direction in FILLS.get(fill, "") if isinstance(fill, str) else "":
+        values = _forward(values) if direction == FORWARD else _forward(values[::-1])[::-1]
     return values
 
 
 def grid_of(series_list: Sequence[Series], step: int, fill: Fill) -> Grid:
     """Align the series in one grid, or raise Unaggregable if it is too large."""
-    times, places = np.unique(
+    times, row_indexes = np.unique(
         np.concatenate([series.timestamps for series in series_list]), return_inverse=True
     )
     if len(times) * len(series_list) > CELLS_MAX:
@@ -51,13 +51,13 @@ def grid_of(series_list: Sequence[Series], step: int, fill: Fill) -> Grid:
             "a shorter time range or a coarser granularity"
         )
         raise Unaggregable(message)
-    hole = fill if isinstance(fill, float) else np.nan
-    values = np.full((len(times), len(series_list)), hole)
-    begun = 0
+    gap_value = fill if isinstance(fill, float) else np.nan
+    values = np.full((len(times), len(series_list)), gap_value)
+    offset = 0
     for column, series in enumerate(series_list):
-        end = begun + len(series.timestamps)
-        values[places[begun:end], column] = series.values
-        begun = end
+        end = offset + len(series.timestamps)
+        values[row_indexes[offset:end], column] = series.values
+        offset = end
     return Grid(step, times, filled(values, fill))
 
 

@@ -31,17 +31,17 @@ async def in_thread(work: Callable[[CancelCheck], T]) -> T:
 
     `work` must frequently call the cancellation check passed to it.
     """
-    left = threading.Event()
+    cancelled = threading.Event()
 
     def go_on() -> None:
-        if left.is_set():
+        if cancelled.is_set():
             raise TimeoutError("the request was abandoned by its caller")
 
     result = asyncio.get_running_loop().run_in_executor(THREADS, work, go_on)
     try:
         return await asyncio.shield(result)
     except asyncio.CancelledError:
-        left.set()
+        cancelled.set()
         with contextlib.suppress(Exception):
             await result
         raise
@@ -64,12 +64,12 @@ async def run_coroutine_in_thread(work: Callable[[], Coroutine[Any, Any, T]]) ->
     The coroutine may await only `asyncio.sleep(0)`, and can be cancelled at those points.
     """
 
-    def driven(go_on: CancelCheck) -> T:
+    def driven(check_cancelled: CancelCheck) -> T:
         with contextlib.closing(work()) as coroutine:
             try:
                 while True:
                     coroutine.send(None)
-                    go_on()
+                    check_cancelled()
             except StopIteration as end:
                 return_value: T = end.value
                 return return_value

@@ -85,15 +85,15 @@ UNARY: Mapping[str, Callable[[Any], Any]] = {
 }
 
 
-def evaluate(tree: Any, grid: Grid, keys: Keys, go_on: Callable[[], None] = lambda: None) -> Grid:
+def evaluate(tree: Any, grid: Grid, keys: Keys, check_cancelled: Callable[[], None] = lambda: None) -> Grid:
     """Evaluate a validated operation tree on a grid, or raise Unaggregable.
 
-    The cancellation check `go_on` is called before each operation.
+    The cancellation check `check_cancelled` is called before each operation.
     """
     with np.errstate(all="ignore"), warnings.catch_warnings():
         warnings.simplefilter("ignore", RuntimeWarning)  # The mean of no values is NaN.
         try:
-            result = _node(tree, grid, keys, go_on)
+            result = _node(tree, grid, keys, check_cancelled)
         except TypeError:  # Comparisons produce booleans, which numpy cannot subtract.
             raise Unaggregable(
                 "Comparison results cannot be used as numbers in arithmetic"
@@ -107,31 +107,31 @@ def _grid(node: Node) -> Grid:
     return node
 
 
-def _node(tree: Any, grid: Grid, keys: Keys, go_on: Callable[[], None]) -> Node:
+def _node(tree: Any, grid: Grid, keys: Keys, check_cancelled: Callable[[], None]) -> Node:
     if isinstance(tree, (int, float)):
         return float(tree)
     name, *rest = tree
     if name == "metric":
         selected_keys = rest if isinstance(rest[0], list) else [rest]
-        chosen = [at for at, key in enumerate(keys) if list(key) in selected_keys]
-        return grid._replace(values=grid.values[:, chosen])
+        columns = [at for at, key in enumerate(keys) if list(key) in selected_keys]
+        return grid._replace(values=grid.values[:, columns])
     if name in {"aggregate", "rolling", "resample"}:
         method, *arguments, inner = rest
-        inside = _grid(_node(inner, grid, keys, go_on))
-        go_on()
+        operand_grid = _grid(_node(inner, grid, keys, check_cancelled))
+        check_cancelled()
         if name == "aggregate":
-            return _across(method, inside)
-        return (_rolled if name == "rolling" else _resampled)(method, arguments[0], inside)
-    nodes = [_node(operand, grid, keys, go_on) for operand in rest]
-    go_on()
+            return _across(method, operand_grid)
+        return (_rolled if name == "rolling" else _resampled)(method, arguments[0], operand_grid)
+    nodes = [_node(operand, grid, keys, check_cancelled) for operand in rest]
+    check_cancelled()
     if name == "clip":
         return _clipped(nodes)
     if name in BINARY:
         return _paired(BINARY[name], nodes, rest)
-    inside = _grid(nodes[0])
+    operand_grid = _grid(nodes[0])
     if name in UNARY:
-        return inside._replace(values=UNARY[name](inside.values))
-    return _changes(inside, per_second=name == "rateofchangesec")
+        return operand_grid._replace(values=UNARY[name](operand_grid.values))
+    return _changes(operand_grid, per_second=name == "rateofchangesec")
 
 
 def _method(name: str, values: Numbers, axis: int) -> Numbers:
@@ -165,8 +165,8 @@ def _resampled(method: str, step: int, grid: Grid) -> Grid:
     """Resample each column to a different step."""
     if not grid.values.shape[1]:
         return grid
-    plain = method.removeprefix(RATE)
-    if plain not in METHODS:
+    base_method = method.removeprefix(RATE)
+    if base_method not in METHODS:
         raise Unaggregable(f"'{method}' cannot resample")
     columns = [
         aggregated(Series(grid.times, column.astype(np.float64)), step, method)
@@ -187,8 +187,8 @@ def _changes(grid: Grid, *, per_second: bool) -> Grid:
         return grid
     changes = np.diff(grid.values.astype(np.float64), axis=0)
     seconds = np.diff(grid.times) / SECOND_NS
-    nothing = np.full((1, grid.values.shape[1]), np.nan)
-    return grid._replace(values=np.concatenate((nothing, changes / seconds.reshape(-1, 1))))
+    nan_row = np.full((1, grid.values.shape[1]), np.nan)
+    return grid._replace(values=np.concatenate((nan_row, changes / seconds.reshape(-1, 1))))
 
 
 def _values(node: Node) -> Any:

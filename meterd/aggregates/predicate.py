@@ -20,10 +20,10 @@ JOINS: Mapping[str, Callable[[Any, Any], Any]] = {
 }
 
 
-def evaluate_predicate(query: Any, values: NDArray[np.float64], go_on: Callable[[], None]) -> Any:
+def evaluate_predicate(query: Any, values: NDArray[np.float64], check_cancelled: Callable[[], None]) -> Any:
     """Evaluate a query for each value.
 
-    Conditions give 1 for true and 0 for false. The cancellation check `go_on` is called before each
+    Conditions give 1 for true and 0 for false. The cancellation check `check_cancelled` is called before each
     operation.
     """
     if not isinstance(query, dict):
@@ -31,9 +31,9 @@ def evaluate_predicate(query: Any, values: NDArray[np.float64], go_on: Callable[
     ((operator, inner),) = query.items()
     if isinstance(inner, list):
         # A generator keeps few operands in memory at a time.
-        sides = (evaluate_predicate(operand, values, go_on) for operand in inner)
+        operands = (evaluate_predicate(operand, values, check_cancelled) for operand in inner)
     else:
-        sides = (operand for operand in (values, evaluate_predicate(inner, values, go_on)))
-    go_on()
+        operands = (operand for operand in (values, evaluate_predicate(inner, values, check_cancelled)))
+    check_cancelled()
     with np.errstate(all="ignore"):
-        return np.asarray(reduce(JOINS.get(operator) or BINARY[operator], sides), np.float64)
+        return np.asarray(reduce(JOINS.get(operator) or BINARY[operator], operands), np.float64)

@@ -96,13 +96,13 @@ async def encode_series(series: Sequence[tuple[Step, NDArray[np.int64], Any]]) -
     parts: list[bytes] = []
     check_length(sum(len(times) for _, times, _ in series))
     for step, times, values in series:
-        step_told = _step_for_json(step)
+        json_step = _step_for_json(step)
         for at in range(0, len(times), ROWS_PER_CHUNK):
             batch = slice(at, at + ROWS_PER_CHUNK)
             texts = np.datetime_as_string(times[batch].astype("datetime64[ns]"), unit="s")
             numbers = np.asarray(values[batch], np.float64).tolist()
             rows = [
-                (f"{text}+00:00", step_told, number)
+                (f"{text}+00:00", json_step, number)
                 for text, number in zip(texts, numbers, strict=True)
             ]
             parts.append(msgspec.json.encode(rows)[1:-1])
@@ -133,16 +133,16 @@ async def measures(points: Points, request: Any) -> bytes:
     end = query.stop
     if end is not None:  # Extend the window so that the last step is complete.
         end = start(end - 1, step) + (YEAR_NS if isinstance(step, str) else step)
-    ((_, fine),) = await _series(points, query.metric, Window(begin, end))
+    ((_, source_series),) = await _series(points, query.metric, Window(begin, end))
     times, values = await run_in_thread(
-        len(fine.timestamps), aggregated, fine, step, query.metric.method
+        len(source_series.timestamps), aggregated, source_series, step, query.metric.method
     )
-    chosen = slice(
+    in_range = slice(
         *np.searchsorted(
             times, (begin or 0, np.iinfo(np.int64).max if query.stop is None else query.stop)
         )
     )
-    return await encode_series([(step, times[chosen], values[chosen])])
+    return await encode_series([(step, times[in_range], values[in_range])])
 
 
 async def _grids(points: Points, job: Job) -> list[Grid]:
@@ -159,14 +159,14 @@ async def _grids(points: Points, job: Job) -> list[Grid]:
 
 
 def _evaluate_grid(
-    series_list: Sequence[Series], step: int, fill: Fill, job: Job, go_on: CancelCheck
+    series_list: Sequence[Series], step: int, fill: Fill, job: Job, check_cancelled: CancelCheck
 ) -> Grid:
     """Build the grid and evaluate the job. Even few values can take a long time."""
     grid = grid_of(series_list, step, fill)
     if fill is None:
         ends = {"open_start": job.start is None, "open_end": job.stop is None}
         grid = overlapping(grid, job.overlap, **ends)
-    return evaluate(job.operations, grid, [metric.key for metric in job.metrics], go_on)
+    return evaluate(job.operations, grid, [metric.key for metric in job.metrics], check_cancelled)
 
 
 def _column(grid: Grid, column: int, fill: Fill) -> tuple[Step, NDArray[np.int64], Any]:
@@ -197,7 +197,7 @@ async def aggregates(points: Points, request: Any) -> list[dict[str, Any]]:
     the metrics separate. Metrics that cannot be combined give `{"refused": reason, "keys": [[name,
     method], …]}`.
     """
-    answers: list[dict[str, Any]] = []
+    results: list[dict[str, Any]] = []
     size = 0
     for job in msgspec.convert(request, list[Job], strict=False):
         try:
@@ -214,8 +214,8 @@ async def aggregates(points: Points, request: Any) -> list[dict[str, Any]]:
             raise Refused(
                 "TooMany", "The response is too large: request a shorter time range or fewer groups"
             )
-        answers.append(result)
-    return answers
+        results.append(result)
+    return results
 
 
 def overlap_fractions(times: NDArray[np.int64], step: int, window: Window) -> NDArray[np.float64]:
@@ -227,7 +227,7 @@ def overlap_fractions(times: NDArray[np.int64], step: int, window: Window) -> ND
 
 async def history(points: Points, request: Any) -> list[dict[str, Any]]:
     """Sum each group of jobs, weighting steps by their overlap with the job's window."""
-    answers: list[dict[str, Any]] = []
+    results: list[dict[str, Any]] = []
     count = 0
     for jobs in msgspec.convert(request, list[list[Job]], strict=False):
         sums: dict[int, dict[int, float]] = {}
@@ -235,7 +235,7 @@ async def history(points: Points, request: Any) -> list[dict[str, Any]]:
             try:
                 grids = await _grids(points, job)
             except Unaggregable as error:
-                answers.append(
+                results.append(
                     {"refused": error.message, "keys": [list(metric.key) for metric in job.metrics]}
                 )
                 break
@@ -245,8 +245,8 @@ async def history(points: Points, request: Any) -> list[dict[str, Any]]:
             summed = await run_in_thread(sum(map(len, sums.values())), _summed, sums)
             count += sum(len(times) for _, times, _ in summed)
             check_length(count)
-            answers.append({"aggregated": await encode_series(summed)})
-    return answers
+            results.append({"aggregated": await encode_series(summed)})
+    return results
 
 
 def _add(sums: dict[int, dict[int, float]], grids: Sequence[Grid], job: Job) -> None:

@@ -79,8 +79,8 @@ async def _aggregate_batch(
     The density of each chunk determines the width of the next. A chunk is aggregated only once the
     preceding point is known, because the first step's rate needs it.
     """
-    names = sorted({request.metric_id for request in requests})
-    newest = await points.newest(names)
+    metric_ids = sorted({request.metric_id for request in requests})
+    newest = await points.newest(metric_ids)
     ranges = [
         bounds(request, newest[request.metric_id], step, window)
         if request.metric_id in newest
@@ -92,11 +92,11 @@ async def _aggregate_batch(
         return [EMPTY_SERIES] * len(requests)
     begin, at = min(low for low, _ in nonempty_ranges), max(high for _, high in nonempty_ranges)
     parts: list[list[Series]] = [[] for _ in requests]
-    waiting: dict[str, Series] = {}
+    pending: dict[str, Series] = {}
 
-    async def settle(before: Mapping[str, Series], names: Iterable[str]) -> None:
+    async def settle(before: Mapping[str, Series], metric_ids: Iterable[str]) -> None:
         """Aggregate the pending chunks of the named metrics."""
-        series = {name: waiting.pop(name) for name in names if name in waiting}
+        series = {name: pending.pop(name) for name in metric_ids if name in pending}
         for number, request in enumerate(requests):
             if request.metric_id in series:
                 steps = await _aggregated(
@@ -108,17 +108,17 @@ async def _aggregate_batch(
     width = HOUR_NS
     while at > begin:
         low = max(begin, start(at - width, step))
-        piece = await points.read(names, low, at)
-        await settle(piece, piece)
-        waiting |= piece
-        point_count = sum(len(chunk.timestamps) for chunk in piece.values())
+        chunks = await points.read(metric_ids, low, at)
+        await settle(chunks, chunks)
+        pending |= chunks
+        point_count = sum(len(chunk.timestamps) for chunk in chunks.values())
         width = max(
             HOUR_NS, (at - low) * POINTS_PER_CHUNK // max(point_count, POINTS_PER_CHUNK // 4)
         )
         at = low
-    is_rated = any(request.method.startswith(RATE) for request in requests)
-    near = max(0, begin - max(HOUR_NS, 2 * step))
-    await settle(await points.read(names, near, begin) if is_rated else {}, names)
+    has_rate = any(request.method.startswith(RATE) for request in requests)
+    lookback_start = max(0, begin - max(HOUR_NS, 2 * step))
+    await settle(await points.read(metric_ids, lookback_start, begin) if has_rate else {}, metric_ids)
     return [_joined(metric_parts[::-1]) for metric_parts in parts]
 
 

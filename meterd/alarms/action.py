@@ -49,13 +49,13 @@ def internal_action(url: str) -> InternalAction | None:
         Refused: A `trust+` URL is not a stack resource signal.
     """
     with_trust = url.startswith(TRUST)
-    where = parse_url(url.removeprefix(TRUST))
-    if _SIGNAL.fullmatch(where.target) and (with_trust or where.host == METADATA_HOST):
-        return InternalAction(f"/orchestration{where.target}", as_owner=False)
+    parsed_url = parse_url(url.removeprefix(TRUST))
+    if _SIGNAL.fullmatch(parsed_url.target) and (with_trust or parsed_url.host == METADATA_HOST):
+        return InternalAction(f"/orchestration{parsed_url.target}", as_owner=False)
     if not with_trust:
         return None
-    if _AUTHORIZED_SIGNAL.fullmatch(where.target):
-        return InternalAction(where.target, as_owner=True)
+    if _AUTHORIZED_SIGNAL.fullmatch(parsed_url.target):
+        return InternalAction(parsed_url.target, as_owner=True)
     raise Refused("BadUrl", "trust+ actions support only signals to stack resources in this cloud")
 
 
@@ -81,11 +81,11 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
         raise not_implemented(f"{UNVERIFIED} is not supported: certificates are always verified.")
     try:
         if internal_action(url) is None:
-            where = parse_url(url)
-            check_literal(where, allow, ports)
-            is_open = where.port in PORTS.values() or where.port in ports
-            if literal(where.host) is None and not is_open:
-                raise Refused("BadUrl", f"the port {where.port} is not allowed")
+            parsed_url = parse_url(url)
+            check_literal(parsed_url, allow, ports)
+            is_port_allowed = parsed_url.port in PORTS.values() or parsed_url.port in ports
+            if literal(parsed_url.host) is None and not is_port_allowed:
+                raise Refused("BadUrl", f"the port {parsed_url.port} is not allowed")
     except Refused as error:
         raise bad_request(f"Unsupported action {url[:80]}: {error.message}") from None
 

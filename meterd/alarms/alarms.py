@@ -103,14 +103,14 @@ def never_fires_reason(row: Row) -> str:
 
 
 async def record(
-    db: Connection, service: Service, row: Row, kind: str, detail: Mapping[str, Any], by: Actor
+    db: Connection, service: Service, row: Row, kind: str, detail: Mapping[str, Any], actor: Actor
 ) -> None:
     """Append an entry to an alarm's history and trim the oldest entries."""
     of_alarm = CHANGES.c.alarm_id == row["id"]
     newest = await db.execute(sa.select(sa.func.max(CHANGES.c.number)).where(of_alarm))
     number = (newest.scalar() or 0) + 1
     change: Row = {"id": service.new_id(), "alarm_id": row["id"], "number": number, "type": kind}
-    change |= {"detail": json.dumps(detail), **by._asdict(), "on_behalf_of": row["project_id"]}
+    change |= {"detail": json.dumps(detail), **actor._asdict(), "on_behalf_of": row["project_id"]}
     change |= {"severity": row["severity"], "changed_us": service.now_us()}
     await rows.insert(db, CHANGES, change)
     await rows.delete(db, CHANGES, of_alarm, CHANGES.c.number <= number - HISTORY_MAX)
@@ -122,21 +122,21 @@ async def record(
 
 
 async def record_failure(
-    db: Connection, service: Service, name: str, url: str, reason: str
+    db: Connection, service: Service, alarm_id: str, url: str, reason: str
 ) -> None:
     """Record a failed action in the history, once until the alarm next changes."""
-    row, detail = await rows.by_id(db, TABLE, name), {"action": url, "reason": reason}
-    of_alarm = CHANGES.c.alarm_id == name
-    other = sa.select(sa.func.max(CHANGES.c.number)).where(
+    row, detail = await rows.by_id(db, TABLE, alarm_id), {"action": url, "reason": reason}
+    of_alarm = CHANGES.c.alarm_id == alarm_id
+    last_change = sa.select(sa.func.max(CHANGES.c.number)).where(
         of_alarm, CHANGES.c.type != ACTION_FAILED
     )
-    since = CHANGES.c.number > ((await db.execute(other)).scalar() or 0)
-    same = CHANGES.c.detail == json.dumps(detail)
-    if row is not None and not await rows.count(db, CHANGES, of_alarm, since, same):
+    since = CHANGES.c.number > ((await db.execute(last_change)).scalar() or 0)
+    same_detail = CHANGES.c.detail == json.dumps(detail)
+    if row is not None and not await rows.count(db, CHANGES, of_alarm, since, same_detail):
         await record(db, service, row, ACTION_FAILED, detail, SERVICE_ACTOR)
 
 
-async def create(db: Connection, service: Service, definition: Row, by: Actor) -> Row:
+async def create(db: Connection, service: Service, definition: Row, actor: Actor) -> Row:
     """Create an alarm, or raise Fault 403 if the project's quota is exhausted."""
     await check_quota(db, definition)
     now_us = service.now_us()
@@ -144,15 +144,15 @@ async def create(db: Connection, service: Service, definition: Row, by: Actor) -
     row |= {"state_us": now_us, "changed_us": now_us, "evaluated_us": None}
     row["due_us"] = due_us(row, now_us)
     await rows.insert(db, TABLE, row)
-    await record(db, service, row, CREATION, history_detail(row), by)
+    await record(db, service, row, CREATION, history_detail(row), actor)
     return row
 
 
 async def check_quota(db: Connection, definition: Row) -> None:
     """Raise Fault 403 if another alarm would exceed the project's quota."""
     project_id = definition["project_id"]
-    most = await alarms_max(db, project_id)
-    if 0 <= most <= await rows.count(db, TABLE, TABLE.c.project_id == project_id):
+    limit = await alarms_max(db, project_id)
+    if 0 <= limit <= await rows.count(db, TABLE, TABLE.c.project_id == project_id):
         message = f"Alarm quota exceeded for user {definition['user_id']} on project {project_id}"
         raise Fault(403, message)
 
@@ -163,7 +163,7 @@ async def alarms_max(db: Connection, project_id: str) -> int:
     return ALARMS_MAX if quota_row is None else int(quota_row["alarms_max"])
 
 
-async def replace(db: Connection, service: Service, row: Row, definition: Row, by: Actor) -> Row:
+async def replace(db: Connection, service: Service, row: Row, definition: Row, actor: Actor) -> Row:
     """Replace an alarm's definition and record the changed attributes in its history."""
     now_us = service.now_us()
     changed = {**row, **definition, "changed_us": now_us}
@@ -182,19 +182,19 @@ async def replace(db: Connection, service: Service, row: Row, definition: Row, b
         db, TABLE, row["id"], {name: changed[name] for name in changed if name != "id"}
     )
     if detail:
-        await record(db, service, changed, RULE_CHANGE, detail, by)
+        await record(db, service, changed, RULE_CHANGE, detail, actor)
     return changed
 
 
-async def set_state(db: Connection, service: Service, row: Row, state: str, by: Actor) -> None:
+async def set_state(db: Connection, service: Service, row: Row, state: str, actor: Actor) -> None:
     """Set an alarm's state manually. No actions run; only evaluation triggers them."""
     columns = {"state": state, "state_reason": BY_HAND, "state_us": service.now_us()}
     await rows.update(db, TABLE, row["id"], columns)
     detail = {"state": state, "state_reason": BY_HAND}
-    await record(db, service, row, TRANSITION, detail, by)
+    await record(db, service, row, TRANSITION, detail, actor)
 
 
-async def remove(db: Connection, name: str) -> None:
+async def remove(db: Connection, alarm_id: str) -> None:
     """Delete an alarm with its history and pending notifications."""
-    await rows.delete(db, tables.alarm_job, tables.alarm_job.c.subject_id == name)
-    await rows.delete(db, TABLE, TABLE.c.id == name)
+    await rows.delete(db, tables.alarm_job, tables.alarm_job.c.subject_id == alarm_id)
+    await rows.delete(db, TABLE, TABLE.c.id == alarm_id)

@@ -28,11 +28,11 @@ class Attribute(NamedTuple):
 
 
 def parse_attributes(
-    attributes: Mapping[str, Attribute], body: Any, where: str = ""
+    attributes: Mapping[str, Attribute], body: Any, parent_name: str = ""
 ) -> dict[str, Any]:
     """Parse an object's attributes and fill in defaults, or raise Fault 400."""
     if not isinstance(body, dict):
-        raise invalid(where or "body", body, "It should be an object.")
+        raise invalid(parent_name or "body", body, "It should be an object.")
     unknown = sorted(str(name)[:80] for name in body.keys() - attributes.keys())
     if unknown:
         raise bad_request(f"Unknown attribute: {', '.join(unknown[:10])}")
@@ -48,14 +48,14 @@ def parse_attributes(
     return parsed
 
 
-def text(most: int, least: int = 0) -> Read:
-    """Return a parser for a string of `least` to `most` characters."""
+def text(most: int, min_length: int = 0) -> Read:
+    """Return a parser for a string of `min_length` to `most` characters."""
 
     def read(name: str, value: Any) -> str:
         if not isinstance(value, str) or "\0" in value:
             raise invalid(name, value, "It should be a string.")
-        if not least <= len(value) <= most:
-            raise invalid(name, value, f"It should have {least} to {most} characters.")
+        if not min_length <= len(value) <= most:
+            raise invalid(name, value, f"It should have {min_length} to {most} characters.")
         return value
 
     return read
@@ -80,13 +80,13 @@ def number(name: str, value: Any) -> float:
     raise invalid(name, value, "It should be a number.")
 
 
-def integer(least: int, most: int) -> Read:
-    """Return a parser for an integer from `least` to `most`."""
+def integer(minimum: int, maximum: int) -> Read:
+    """Return a parser for an integer from `minimum` to `maximum`."""
 
     def read(name: str, value: Any) -> int:
         parsed = number(name, value)
-        if parsed != int(parsed) or not least <= parsed <= most:
-            raise invalid(name, value, f"It should be a whole number from {least} to {most}.")
+        if parsed != int(parsed) or not minimum <= parsed <= maximum:
+            raise invalid(name, value, f"It should be a whole number from {minimum} to {maximum}.")
         return int(parsed)
 
     return read
@@ -103,14 +103,14 @@ def choice(*values: str) -> Read:
     return read
 
 
-def list_of(read_one: Read, most: int) -> Read:
-    """Return a parser for a list of at most `most` items."""
+def list_of(parse_item: Read, max_items: int) -> Read:
+    """Return a parser for a list of at most `max_items` items."""
 
     def read(name: str, value: Any) -> list[Any]:
         if not isinstance(value, list):
             raise invalid(name, value, "It should be a list.")
-        if len(value) > most:
-            raise invalid(name, f"{len(value)} items", f"{name} count exceeds maximum value {most}")
-        return [read_one(name, item) for item in value]
+        if len(value) > max_items:
+            raise invalid(name, f"{len(value)} items", f"{name} count exceeds maximum value {max_items}")
+        return [parse_item(name, item) for item in value]
 
     return read

@@ -160,13 +160,13 @@ def _part(name: str, value: Any, depth: int) -> Row:
             )
         rest = {key: item for key, item in value.items() if key != "type"}
         return {**parse_attributes(THRESHOLDS[kind], rest, name), "type": kind}
-    word, parts = next(iter(value.items()))
-    if word not in {"and", "or"}:
+    operator, parts = next(iter(value.items()))
+    if operator not in {"and", "or"}:
         raise bad_request('Threshold rules should be combined with "and" or "or"')
     if not isinstance(parts, list) or not 1 <= len(parts) <= BASIC_RULES_MAX:
-        message = f'"{word}" takes a list of 1 to {BASIC_RULES_MAX} rules'
+        message = f'"{operator}" takes a list of 1 to {BASIC_RULES_MAX} rules'
         raise bad_request(f"Invalid input composite rule: {message}")
-    return {word: [_part(name, part, depth + 1) for part in parts]}
+    return {operator: [_part(name, part, depth + 1) for part in parts]}
 
 
 def basic_rules(rule: Row) -> Iterator[Row]:

@@ -75,23 +75,23 @@ def decide(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision | None:
         decision = _composite(alarm, rule_stats)
     else:
         decision = _threshold(alarm, compare_to_threshold(alarm["rule"], rule_stats[0]))
-    stays = decision.state == alarm["state"]
-    return None if stays and decision.state != UNKNOWN and not alarm["repeat_actions"] else decision
+    is_unchanged = decision.state == alarm["state"]
+    return None if is_unchanged and decision.state != UNKNOWN and not alarm["repeat_actions"] else decision
 
 
-def _threshold(alarm: Row, judgement: ThresholdResult) -> Decision:
-    state, values = judgement.state, judgement.values
+def _threshold(alarm: Row, result: ThresholdResult) -> Decision:
+    state, values = result.state, result.values
     last = values[-1] if values else None
     if state == UNKNOWN:
         count = alarm["rule"].get("evaluation_periods", len(values))
-        return Decision(UNKNOWN, judgement.missing, _data("unknown", count, last))
+        return Decision(UNKNOWN, result.missing, _data("unknown", count, last))
     if state is None:
-        state = judgement.trend if alarm["state"] == UNKNOWN else alarm["state"]
+        state = result.trend if alarm["state"] == UNKNOWN else alarm["state"]
     assert state is not None
     side = "inside" if state == OK else "outside"
-    count = len(values) - judgement.outside if state == OK else judgement.outside
-    begin = "Transition to" if alarm["state"] != state else "Remaining as"
-    reason = f"{begin} {state} due to {count} samples {side} threshold, most recent: {last}"
+    count = len(values) - result.outside if state == OK else result.outside
+    prefix = "Transition to" if alarm["state"] != state else "Remaining as"
+    reason = f"{prefix} {state} due to {count} samples {side} threshold, most recent: {last}"
     return Decision(state, reason, _data(side, count, last))
 
 
@@ -114,24 +114,24 @@ def _composite(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision:
     results = [
         compare_to_threshold(rule, stats) for rule, stats in zip(rules, rule_stats, strict=True)
     ]
-    sure = [result.state for result in results]
-    state = _combined(alarm["rule"], iter(sure))
+    rule_states = [result.state for result in results]
+    state = _combined(alarm["rule"], iter(rule_states))
     if state == UNKNOWN:
         opposite = {ALARM: OK, OK: ALARM}
-        sure = [
+        rule_states = [
             result.state
             or (result.trend if alarm["state"] == UNKNOWN else opposite[str(result.trend)])
             for result in results
         ]
-        state = _combined(alarm["rule"], iter(sure))
+        state = _combined(alarm["rule"], iter(rule_states))
     names = (f"rule{number + 1}" for number in range(len(rules)))
     form = _form(alarm["rule"], names)
     causes = {
-        f"rule{at + 1}": rules[at] for at, rule_state in enumerate(sure) if rule_state == state
+        f"rule{at + 1}": rules[at] for at, rule_state in enumerate(rule_states) if rule_state == state
     }
-    begin = "transition to" if alarm["state"] != state else "remaining as"
+    prefix = "transition to" if alarm["state"] != state else "remaining as"
     reason = (
-        f"Composite rule alarm with composition form: {form} {begin} {state}, due to rules: "
+        f"Composite rule alarm with composition form: {form} {prefix} {state}, due to rules: "
         f"{', '.join(sorted(causes))} {OUTCOMES[state]}"
     )
     data = {"type": COMPOSITE, "composition_form": form, "causative_rules": causes}
@@ -142,16 +142,16 @@ def _combined(rule: Row, states: Iterator[str | None]) -> str:
     """Combine the threshold rules' `states`, given in order, with and/or."""
     if "type" in rule:
         return next(states) or UNKNOWN
-    word, parts = next(iter(rule.items()))
+    junction, parts = next(iter(rule.items()))
     part_states = [_combined(part, states) for part in parts]
-    one_is_enough, all_are_needed = (OK, ALARM) if word == "and" else (ALARM, OK)
-    if one_is_enough in part_states:
-        return one_is_enough
-    return all_are_needed if set(part_states) == {all_are_needed} else UNKNOWN
+    dominant_state, unanimous_state = (OK, ALARM) if junction == "and" else (ALARM, OK)
+    if dominant_state in part_states:
+        return dominant_state
+    return unanimous_state if set(part_states) == {unanimous_state} else UNKNOWN
 
 
 def _form(rule: Row, names: Iterator[str]) -> str:
     if "type" in rule:
         return next(names)
-    word, parts = next(iter(rule.items()))
-    return f"({f' {word} '.join([_form(part, names) for part in parts])})"
+    junction, parts = next(iter(rule.items()))
+    return f"({f' {junction} '.join([_form(part, names) for part in parts])})"

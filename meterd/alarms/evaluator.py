@@ -59,10 +59,10 @@ class MetricQueryCache:
     async def get(self, alarm: Row, rule: Row) -> Statistics:
         """Return a rule's statistics. Any error becomes the reason for missing data."""
         metric_query = build_request(rule, alarm["evaluated_us"])
-        name = msgspec.json.encode((alarm["project_id"], alarm["user_id"], metric_query))
-        if name not in self._queries:
-            self._queries[name] = self._group.create_task(self._fetch(alarm, rule))
-        return await self._queries[name]
+        key = msgspec.json.encode((alarm["project_id"], alarm["user_id"], metric_query))
+        if key not in self._queries:
+            self._queries[key] = self._group.create_task(self._fetch(alarm, rule))
+        return await self._queries[key]
 
     async def _fetch(self, alarm: Row, rule: Row) -> Statistics:
         try:
@@ -111,34 +111,34 @@ class Evaluator:
         by_project: dict[str, list[Row]] = {}
         for alarm in claimed:
             by_project.setdefault(alarm["project_id"], []).append(alarm)
-        left: list[Row] = []
-        places, until_s = asyncio.Semaphore(CONCURRENT_PROJECTS), _time_s() + PASS_TIME_LIMIT_S
+        deferred: list[Row] = []
+        slots, deadline_s = asyncio.Semaphore(CONCURRENT_PROJECTS), _time_s() + PASS_TIME_LIMIT_S
 
-        async def evaluate_project(waiting: list[Row], questions: MetricQueryCache) -> None:
-            for alarm in waiting:
-                async with places:
-                    if _time_s() < until_s:
-                        await self._evaluate(alarm, questions)
+        async def evaluate_project(project_alarms: list[Row], query_cache: MetricQueryCache) -> None:
+            for alarm in project_alarms:
+                async with slots:
+                    if _time_s() < deadline_s:
+                        await self._evaluate(alarm, query_cache)
                     else:
-                        left.append(alarm)
+                        deferred.append(alarm)
 
         async with asyncio.TaskGroup() as group:
-            questions = MetricQueryCache(self._service, group)
-            for waiting in by_project.values():
-                group.create_task(evaluate_project(waiting, questions))
-        if left:
-            await self._release(left)
+            query_cache = MetricQueryCache(self._service, group)
+            for project_alarms in by_project.values():
+                group.create_task(evaluate_project(project_alarms, query_cache))
+        if deferred:
+            await self._release(deferred)
         return len(claimed)
 
-    async def _release(self, left: Sequence[Row]) -> None:
+    async def _release(self, deferred: Sequence[Row]) -> None:
         """Make unevaluated alarms due again, unless reclaimed or changed meanwhile."""
         log.warning(
-            "%d alarms deferred: other alarms in their projects are slow to evaluate", len(left)
+            "%d alarms deferred: other alarms in their projects are slow to evaluate", len(deferred)
         )
         async with self._database.write() as db:
-            for alarm in left:
-                same = (TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"])
-                await rows.update_where(db, TABLE, {"due_us": alarm["evaluated_us"]}, *same)
+            for alarm in deferred:
+                unchanged = (TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"])
+                await rows.update_where(db, TABLE, {"due_us": alarm["evaluated_us"]}, *unchanged)
 
     async def _claim(self) -> list[Row]:
         # Usually nothing is due, so avoid taking the write lock.
@@ -159,18 +159,18 @@ class Evaluator:
         rank_in_project = sa.func.row_number().over(partition_by=TABLE.c.project_id, order_by=order)
         due = sa.select(TABLE.c.id, TABLE.c.due_us, rank_in_project.label("place"))
         first = due.where(TABLE.c.due_us <= self._service.now_us()).subquery()
-        in_turn = sa.select(TABLE).join(first, first.c.id == TABLE.c.id)
-        return await rows.fetch_all(db, in_turn.order_by(first.c.place, *order).limit(BATCH_SIZE))
+        fair_query = sa.select(TABLE).join(first, first.c.id == TABLE.c.id)
+        return await rows.fetch_all(db, fair_query.order_by(first.c.place, *order).limit(BATCH_SIZE))
 
-    async def _evaluate(self, alarm: Row, questions: MetricQueryCache) -> None:
+    async def _evaluate(self, alarm: Row, query_cache: MetricQueryCache) -> None:
         """Evaluate one alarm. A failure is logged and retried at the next evaluation."""
         try:
             if alarm["type"] in UNMEASURED:
                 await self._record_unmatchable(alarm)
             elif time_constraints.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
-                until_s = _time_s() + TIMEOUT_S
+                deadline_s = _time_s() + TIMEOUT_S
                 rule_stats = [
-                    await questions.get(alarm, rule) if _time_s() < until_s else TOO_LONG
+                    await query_cache.get(alarm, rule) if _time_s() < deadline_s else TOO_LONG
                     for rule in rules_of(alarm)
                 ]
                 await self._store_decision(alarm, rule_stats)
@@ -185,27 +185,27 @@ class Evaluator:
             "state_reason": alarms.never_fires_reason(alarm) or alarm["state_reason"],
             "due_us": None,
         }
-        same = TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"]
+        unchanged = TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"]
         async with self._database.write() as db:
             await rows.update_where(
-                db, TABLE, columns, *same, TABLE.c.changed_us == alarm["changed_us"]
+                db, TABLE, columns, *unchanged, TABLE.c.changed_us == alarm["changed_us"]
             )
 
     async def _store_decision(self, alarm: Row, rule_stats: Sequence[Statistics]) -> None:
         decision = decide(alarm, rule_stats)
         if decision is None:
             return
-        is_news = (decision.state, decision.reason) != (alarm["state"], alarm["state_reason"])
+        has_changed = (decision.state, decision.reason) != (alarm["state"], alarm["state_reason"])
         if (
             decision.state == alarm["state"] == UNKNOWN
             and not alarm["repeat_actions"]
-            and not is_news
+            and not has_changed
         ):
             return
         async with self._database.write() as db:
-            now = await rows.by_id(db, TABLE, alarm["id"])
-            same = ("due_us", "changed_us", "state", "state_us")
-            if now is not None and all(now[name] == alarm[name] for name in same):
+            current = await rows.by_id(db, TABLE, alarm["id"])
+            guard_columns = ("due_us", "changed_us", "state", "state_us")
+            if current is not None and all(current[name] == alarm[name] for name in guard_columns):
                 await apply_decision(db, self._service, alarm, decision)
 
 
@@ -217,11 +217,11 @@ async def apply_decision(db: Connection, service: Service, alarm: Row, decision:
     """Apply a decision to an alarm, record any transition and queue its actions."""
     decision = decision._replace(reason=decision.reason[:REASON_CHARS_MAX])
     columns: Row = {"state": decision.state, "state_reason": decision.reason}
-    stays = decision.state == alarm["state"]
-    if not stays:
+    is_unchanged = decision.state == alarm["state"]
+    if not is_unchanged:
         columns["state_us"] = service.now_us()
         detail = {"state": decision.state, "transition_reason": decision.reason}
         await alarms.record(db, service, alarm, TRANSITION, detail, SERVICE_ACTOR)
     await rows.update(db, TABLE, alarm["id"], columns)
-    if not stays or alarm["repeat_actions"]:
+    if not is_unchanged or alarm["repeat_actions"]:
         await queue_actions(db, service, alarm, decision)

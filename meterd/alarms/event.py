@@ -19,8 +19,8 @@ from meterd.alarms.event_types import TRAIT
 
 def matches(rule: Row, event: Row) -> bool:
     """Return True if the event's type matches and all of the rule's conditions hold."""
-    is_wanted = fnmatchcase(event["event_type"], rule["event_type"])
-    return is_wanted and all(_condition_matches(condition, event) for condition in rule["query"])
+    type_matches = fnmatchcase(event["event_type"], rule["event_type"])
+    return type_matches and all(_condition_matches(condition, event) for condition in rule["query"])
 
 
 def _condition_matches(condition: Row, event: Row) -> bool:

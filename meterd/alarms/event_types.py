@@ -34,8 +34,8 @@ def _traits(owner: str = "project_id", **extra_traits: str) -> dict[str, str]:
     return {"tenant_id": owner, "project_id": owner, "resource_id": "id", **extra_traits}
 
 
-def _ends(prefix: str, *same: str, **other: str) -> dict[str, str]:
-    names = {name: name for name in same} | other
+def _ends(prefix: str, *same_name: str, **renamed: str) -> dict[str, str]:
+    names = {name: name for name in same_name} | renamed
     return {action: f"{prefix}.{name}.end" for action, name in names.items()}
 
 
@@ -85,12 +85,12 @@ KINDS: Mapping[str, EventSource] = {
 }
 
 
-def traits_of(kind: EventSource, row: Row) -> list[list[Any]]:
+def traits_of(source: EventSource, row: Row) -> list[list[Any]]:
     """Return `[name, type, value]` for each trait that is set in a resource's row."""
     traits = []
-    for name, path in kind.traits.items():
-        column, _, within = path.partition(".")
-        value = row[column][within] if within else row[column]
+    for name, path in source.traits.items():
+        column, _, key = path.partition(".")
+        value = row[column][key] if key else row[column]
         if value is not None:
             traits.append([name, INTEGER if isinstance(value, int) else TEXT, value])
     return traits
@@ -99,21 +99,21 @@ def traits_of(kind: EventSource, row: Row) -> list[list[Any]]:
 def kinds_of(pattern: str) -> list[EventSource]:
     """Return the event sources that have an event type matching a glob pattern."""
     return [
-        kind
-        for kind in KINDS.values()
-        if any(fnmatchcase(name, pattern) for name in kind.types.values())
+        source
+        for source in KINDS.values()
+        if any(fnmatchcase(name, pattern) for name in source.types.values())
     ]
 
 
 def unmatchable_reason(rule: Row) -> str:
     """Return why no event can ever match a rule, or "" if one can."""
-    kinds = kinds_of(rule["event_type"])
-    if not kinds:
+    sources = kinds_of(rule["event_type"])
+    if not sources:
         return f"{NEVER}this cloud has no events of the type {rule['event_type']}"
     trait_fields = {condition["field"] for condition in rule["query"]} - FIELDS
-    lacking = min(
-        (trait_fields - {TRAIT + name for name in kind.traits} for kind in kinds), key=len
+    missing = min(
+        (trait_fields - {TRAIT + name for name in source.traits} for source in sources), key=len
     )
     return (
-        f"{NEVER}events of this type do not include {', '.join(sorted(lacking))}" if lacking else ""
+        f"{NEVER}events of this type do not include {', '.join(sorted(missing))}" if missing else ""
     )

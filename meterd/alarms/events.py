@@ -60,17 +60,17 @@ async def queue_events(
         table, _, _ = billable_resources.KINDS[resource_event.kind]
         row = await rows.by_id(db, table, resource_event.row["id"]) or dict(resource_event.row)
         project_id = row.get(kind.traits["project_id"])
-        waiting = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, *WAITING)
+        alarm_query = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, *WAITING)
         # Most projects have no event alarms.
-        if project_id is None or not await rows.fetch_one(db, waiting.limit(1)):
+        if project_id is None or not await rows.fetch_one(db, alarm_query.limit(1)):
             continue
         now_us, name = service.now_us(), service.new_id()
         event: Row = {"message_id": name, "event_type": kind.types[resource_event.what]}
         event |= {"traits": traits_of(kind, row), "generated": time_text(now_us)}
-        by = Requester(project_id, row.get("user_id", ""), f"req-{name}")
+        requester = Requester(project_id, row.get("user_id", ""), f"req-{name}")
         parameters = {"event": event, "after": ""}
         await JOBS.add(
-            db, Job(name, KIND, row["id"], by, now_us, notifier.DEADLINE_S, 0, parameters)
+            db, Job(name, KIND, row["id"], requester, now_us, notifier.DEADLINE_S, 0, parameters)
         )
         after_commit(db, "alarms", service.wake)
 

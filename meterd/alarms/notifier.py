@@ -73,27 +73,27 @@ async def queue_actions(db: Connection, service: Service, alarm: Row, decision: 
         "reason": decision.reason,
         "reason_data": decision.data,
     }
-    by = Requester(alarm["project_id"], alarm["user_id"], f"req-{service.new_id()}")
+    requester = Requester(alarm["project_id"], alarm["user_id"], f"req-{service.new_id()}")
     parameters = {"urls": urls, "told": payload}
     now_us = service.now_us()
-    job = Job(service.new_id(), KIND, alarm["id"], by, now_us, DEADLINE_S, 0, parameters)
+    job = Job(service.new_id(), KIND, alarm["id"], requester, now_us, DEADLINE_S, 0, parameters)
     await JOBS.add(db, job)
     after_commit(db, "alarms", service.wake)
 
 
 async def _is_full(db: Connection, alarm: Row) -> bool:
-    waiting = alarm_job, alarm_job.c.kind == KIND, alarm_job.c.project_id == alarm["project_id"]
+    pending = alarm_job, alarm_job.c.kind == KIND, alarm_job.c.project_id == alarm["project_id"]
     return (
-        await rows.count(db, *waiting, alarm_job.c.subject_id == alarm["id"]) >= WAITING_MAX
-        or await rows.count(db, *waiting) >= PROJECT_WAITING_MAX
+        await rows.count(db, *pending, alarm_job.c.subject_id == alarm["id"]) >= WAITING_MAX
+        or await rows.count(db, *pending) >= PROJECT_WAITING_MAX
     )
 
 
 async def notify(service: Service, row: Row) -> Finish:
     """Notify the job's remaining URLs. Raise Unavailable to have the job retried."""
-    left, payload = list(row["parameters"]["urls"]), row["parameters"]["told"]
+    remaining, payload = list(row["parameters"]["urls"]), row["parameters"]["told"]
     failures = []
-    for url in tuple(left):
+    for url in tuple(remaining):
         reason = ""
         try:
             await _deliver(service, row, url, payload)
@@ -103,9 +103,9 @@ async def notify(service: Service, row: Row) -> Finish:
         except RingstackError as error:
             failures.append(error.message)
             continue
-        left.remove(url)
+        remaining.remove(url)
         async with service.database.write() as db:
-            parameters = {"parameters": {"urls": left, "told": payload}}
+            parameters = {"parameters": {"urls": remaining, "told": payload}}
             await rows.update(db, alarm_job, row["id"], parameters)
             if reason:
                 await alarms.record_failure(db, service, row["subject_id"], url, reason)
@@ -126,8 +126,8 @@ async def _on_failure(service: Service, db: Connection, row: Row, reason: str) -
         "the target was unreachable or did not accept the notification for "
         f"{DEADLINE_S // 60} minutes"
     )
-    now = await rows.by_id(db, alarm_job, row["id"])
-    for url in now["parameters"]["urls"] if now else ():
+    current = await rows.by_id(db, alarm_job, row["id"])
+    for url in current["parameters"]["urls"] if current else ():
         await alarms.record_failure(db, service, row["subject_id"], url, message)
 
 
@@ -137,9 +137,9 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
         names = ("alarm_id", "severity", "previous", "current", "reason")
         log.info("alarm %s with severity %s from %s to %s: %s", *(payload[name] for name in names))
         return
-    within = action.internal_action(url)
-    if within is not None:
-        await _signal(service, row, within, payload)
+    target = action.internal_action(url)
+    if target is not None:
+        await _signal(service, row, target, payload)
         return
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -150,18 +150,18 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
     _raise_for_status(status)
 
 
-async def _signal(service: Service, row: Row, within: action.InternalAction, payload: Any) -> None:
+async def _signal(service: Service, row: Row, target: action.InternalAction, payload: Any) -> None:
     """Send a stack signal as the alarm's owner.
 
     A `trust+` signal requires that the owner still has a role.
     """
     owner = row["project_id"], row["user_id"]
-    if within.as_owner:
+    if target.as_owner:
         async with service.database.read() as db:
             roles = await service.roles_of(db, *owner)
         if not roles:
             raise Refused("Forbidden", "the alarm owner no longer has write access to the project")
-    status, _ = await service.apps.ask(service.context(*owner), "POST", within.path, payload)
+    status, _ = await service.apps.ask(service.context(*owner), "POST", target.path, payload)
     _raise_for_status(status)
 
 
@@ -180,11 +180,11 @@ async def post(service: Service, url: str, payload: Any, request_id: str) -> int
         Refused: The URL is not allowed.
         Unavailable: The webhook is unreachable.
     """
-    where, body = parse_url(url), msgspec.json.encode(payload)
+    parsed_url, body = parse_url(url), msgspec.json.encode(payload)
     headers = {"Content-Type": "application/json", "x-openstack-request-id": request_id}
     webhooks = file_in(service.choices).now().webhooks
     async with GuardedClient(webhooks.allow, webhooks.ports).ask(
-        "POST", where, headers, body
+        "POST", parsed_url, headers, body
     ) as response:
         return response.status
 

@@ -52,9 +52,9 @@ def _after_marker(
     """Return the condition for rows that sort after `last`."""
     alternatives = []
     for index, (column, descending) in enumerate(columns):
-        same = [
+        ties = [
             earlier_column == last[at] for at, (earlier_column, _) in enumerate(columns[:index])
         ]
-        further = column < last[index] if descending else column > last[index]
-        alternatives.append(sa.and_(*same, further))
+        beyond = column < last[index] if descending else column > last[index]
+        alternatives.append(sa.and_(*ties, beyond))
     return sa.or_(*alternatives)

@@ -170,31 +170,31 @@ def filtered(
             raise _invalid_filter(f"at most {DEPTH_MAX} nesting levels are allowed")
         if not isinstance(node, dict) or len(node) != 1:
             raise _invalid_filter("each expression must be an object with one operator")
-        word, rest = next(iter(node.items()))
-        word = word.lower()
-        if word in {"and", "or"}:
+        op, rest = next(iter(node.items()))
+        op = op.lower()
+        if op in {"and", "or"}:
             if not isinstance(rest, list) or len(rest) < 2:
-                raise _invalid_filter(f'"{word}" requires a list of at least two expressions')
+                raise _invalid_filter(f'"{op}" requires a list of at least two expressions')
             conditions = [part(child, depth + 1) for child in rest]
-            return sa.and_(*conditions) if word == "and" else sa.or_(*conditions)
-        if word == "not":
+            return sa.and_(*conditions) if op == "and" else sa.or_(*conditions)
+        if op == "not":
             return sa.not_(part(rest, depth + 1))
-        if word == "in":
+        if op == "in":
             return leaf(one_of, rest)
-        if word == "=~":
+        if op == "=~":
             raise not_implemented('The operator "=~" is not supported: use "=", "in" or "<".')
-        if word not in COMPARISONS:
-            raise _invalid_filter(f"{word[:80]} is not a valid operator")
-        return leaf(partial(_compared, word), rest)
+        if op not in COMPARISONS:
+            raise _invalid_filter(f"{op[:80]} is not a valid operator")
+        return leaf(partial(_compared, op), rest)
 
     return part(tree, 0)
 
 
-def _compared(word: str, field: Field, operand: tuple[str, Any]) -> Any:
+def _compared(op: str, field: Field, operand: tuple[str, Any]) -> Any:
     value = field.read(*operand)
-    if isinstance(value, bool) and word not in {"=", "!="}:
+    if isinstance(value, bool) and op not in {"=", "!="}:
         raise _invalid_filter(f"{operand[0]} supports only equality comparisons")
-    return COMPARISONS[word](field.column, value)
+    return COMPARISONS[op](field.column, value)
 
 
 def _invalid_filter(reason: str) -> Exception:
@@ -214,20 +214,20 @@ def order(order_by: Any, fields: Mapping[str, Field]) -> Iterator[tuple[str, boo
     if not isinstance(order_by, list) or len(order_by) > len(fields):
         raise bad_request("Order-by expression not valid: expected a list of objects")
     for item in order_by:
-        name, way = (
+        name, direction = (
             next(iter(item.items())) if isinstance(item, dict) and len(item) == 1 else ("", "")
         )
         name = FIELD_ALIASES.get(name, name)
-        if name not in fields or str(way).lower() not in {"asc", "desc"}:
+        if name not in fields or str(direction).lower() not in {"asc", "desc"}:
             raise bad_request(f"Order-by expression not valid: {str(item)[:80]}")
-        yield name, str(way).lower() == "desc"
+        yield name, str(direction).lower() == "desc"
 
 
 def sorts(query: Query, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool]]:
     """Yield (field, descending) pairs from `sort=name:asc`, or raise Fault 400."""
     for field, value in query.fields:
-        name, _, way = value.partition(":")
-        if field == "sort" and (name not in fields or way not in {"", "asc", "desc"}):
+        name, _, direction = value.partition(":")
+        if field == "sort" and (name not in fields or direction not in {"", "asc", "desc"}):
             expected = (
                 "a pair of sort key and sort dir combined with ':', of which 'asc' is the default"
             )
@@ -235,4 +235,4 @@ def sorts(query: Query, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool
                 "sort", value, f"It should be {expected}; the keys are: {', '.join(fields)}"
             )
         if field == "sort":
-            yield name, way == "desc"
+            yield name, direction == "desc"

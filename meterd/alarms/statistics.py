@@ -84,14 +84,14 @@ def build_request(rule: Row, now_us: int) -> tuple[str, str, Any]:
         path = f"{METRIC}/resource/generic/{resource}/metric/{metric}/measures"
         return "GET", f"{path}?{urlencode({**common, 'aggregation': method})}", None
     metrics = rule["metrics"] if rule["type"] == BY_METRICS else [rule["metric"]]
-    plain = method.removeprefix("rate:")
-    values: list[Any] = ["metric", *([name, plain] for name in metrics)]
-    if plain != method:
+    base_method = method.removeprefix("rate:")
+    values: list[Any] = ["metric", *([name, base_method] for name in metrics)]
+    if base_method != method:
         # Take each metric's rate first. The rate of the mean would drop when a new metric starts at
         # 0.
         values = ["rateofchange", values]
     # The metrics are few and unordered, so last, first and percentiles are combined with the mean.
-    body: Row = {"operations": ["aggregate", plain if plain in ACROSS else "mean", values]}
+    body: Row = {"operations": ["aggregate", base_method if base_method in ACROSS else "mean", values]}
     if rule["type"] == BY_RESOURCES:
         search = decoded(rule["query"].encode())
         body |= {"search": search, "resource_type": rule["resource_type"]}
@@ -160,14 +160,14 @@ def not_found_message(rule: Row, message: str) -> str:
     if rule["type"] == PROMETHEUS:
         return f"{FAILED}{message}"
     if has_method:
-        where = "" if resource_id is None else f" for resource {resource_id}"
-        return f"metric {rule['metric']}{where} does not exists"
-    of = (
+        suffix = "" if resource_id is None else f" for resource {resource_id}"
+        return f"metric {rule['metric']}{suffix} does not exists"
+    subject = (
         "at least one metric of the query"
         if resource_id is None
         else f"metric {rule['metric']} of resource {resource_id}"
     )
-    return f"aggregation {method} does not exist for {of}"
+    return f"aggregation {method} does not exist for {subject}"
 
 
 def _message(body: Any) -> str:

@@ -76,26 +76,26 @@ def schedule(text: str) -> Schedule:
     return Schedule(minutes, hours, dates, months, frozenset(day % 7 for day in days), either)
 
 
-def _allowed(field: str, least: int, most: int, names: tuple[str, ...]) -> frozenset[int]:
+def _allowed(field: str, minimum: int, maximum: int, names: tuple[str, ...]) -> frozenset[int]:
     values: set[int] = set()
     for part in field.split(","):
         span, stepped, step = part.partition("/")
         first, ranged, last = span.partition("-")
         if span == "*":
-            begin, end = least, most
+            begin, end = minimum, maximum
         else:
-            begin = _number(first, least, names)
-            end = _number(last, least, names) if ranged else most if stepped else begin
-        by = _number(step, 1, ()) if stepped else 1
-        if not least <= begin <= end <= most or by < 1:
-            raise ValueError(f"{part} is not between {least} and {most}")
-        values.update(range(begin, end + 1, by))
+            begin = _number(first, minimum, names)
+            end = _number(last, minimum, names) if ranged else maximum if stepped else begin
+        stride = _number(step, 1, ()) if stepped else 1
+        if not minimum <= begin <= end <= maximum or stride < 1:
+            raise ValueError(f"{part} is not between {minimum} and {maximum}")
+        values.update(range(begin, end + 1, stride))
     return frozenset(values)
 
 
-def _number(text: str, least: int, names: tuple[str, ...]) -> int:
+def _number(text: str, minimum: int, names: tuple[str, ...]) -> int:
     if text in names:
-        return names.index(text) + least
+        return names.index(text) + minimum
     if not text.isascii() or not text.isdigit() or len(text) > 4:
         raise ValueError(f"{text} is no number")
     return int(text)
@@ -116,14 +116,14 @@ def is_open(constraint: Row, now_us: int) -> bool:
 
     The constraint has "start", "duration" (seconds) and "timezone".
     """
-    where, allowed = zone(constraint["timezone"]), schedule(constraint["start"])
-    now = dt.datetime.fromtimestamp(now_us / 1e6, where)
-    lasts_s = max(constraint["duration"], EXACT_S + 1)
-    for day in allowed.days(now.date(), lasts_s // DAY_S + 2):
+    time_zone, allowed = zone(constraint["timezone"]), schedule(constraint["start"])
+    now = dt.datetime.fromtimestamp(now_us / 1e6, time_zone)
+    duration_s = max(constraint["duration"], EXACT_S + 1)
+    for day in allowed.days(now.date(), duration_s // DAY_S + 2):
         start = _last_start(allowed, day, now)
         if start is not None:
-            since_s = (now - start).total_seconds()
-            return since_s <= constraint["duration"] or since_s <= EXACT_S
+            elapsed_s = (now - start).total_seconds()
+            return elapsed_s <= constraint["duration"] or elapsed_s <= EXACT_S
     return False
 
 

@@ -38,10 +38,10 @@ class Chain:
         self.key = b""  # Public key that signed the latest batch.
         self.count = 0
 
-    def add(self, number: int, taken_us: int, short: str, raw: bytes) -> Iterator[Finding]:
+    def add(self, number: int, taken_us: int, digest_prefix: str, raw: bytes) -> Iterator[Finding]:
         """Verify the next batch and yield its problems.
 
-        `short` is the hex digest prefix under which it was stored.
+        `digest_prefix` is the hex digest prefix under which it was stored.
         """
         self.count += 1
         actual_digest = batches.digest(raw)
@@ -50,12 +50,12 @@ class Chain:
         except Corrupt as error:
             yield Finding(number, taken_us, f"altered: {error.message}")
             yield from self._gap(number, taken_us)
-            self.last = Link(number, taken_us, bytes.fromhex(short))
+            self.last = Link(number, taken_us, bytes.fromhex(digest_prefix))
             return
         claimed = batch.host, batch.number, batch.taken_us, actual_digest[:8].hex()
-        if claimed != (self._host, number, taken_us, short):
-            where = f"batch {batch.number} of {batch.host}"
-            yield Finding(number, taken_us, f"altered: found {where} at this position")
+        if claimed != (self._host, number, taken_us, digest_prefix):
+            label = f"batch {batch.number} of {batch.host}"
+            yield Finding(number, taken_us, f"altered: found {label} at this position")
         if self.key and key != self.key:
             yield Finding(number, taken_us, f"signed by another key: {key.hex()}")
         if self.last is not None and batch.previous == b"":

@@ -64,10 +64,10 @@ class HostCalls:
         self._check(host, batch)
         async with self._service.database.read() as db:
             host_resources = await servers.owned(db, host, batch.taken_us, batch.readings)
-        if now := self._samples_of(batch, host_resources.now):
-            await self._registry.write(now)
-        if then := self._samples_of(batch, host_resources.then):
-            await self._registry.write_late(then)
+        if current_samples := self._samples_of(batch, host_resources.now):
+            await self._registry.write(current_samples)
+        if late_samples := self._samples_of(batch, host_resources.then):
+            await self._registry.write_late(late_samples)
         keep_s = self._settings.now().batches_s
         signed = SignedBatch(host, batch.number, batch.taken_us, call.raw, keep_s)
         await self._service.measures.store_signed(signed)

@@ -19,14 +19,14 @@ async def try_acquire(service: Service, name: str, every_s: int) -> bool:
         Unavailable: The database is unavailable.
     """
     now_us, every_us = service.now_us(), every_s * SECOND_US
-    same = sa.select(periodic_lease).where(periodic_lease.c.id == name)
+    lease_query = sa.select(periodic_lease).where(periodic_lease.c.id == name)
     # Usually the task is not due, so avoid taking the write lock.
     async with service.database.read() as db:
-        if not _is_due(await rows.fetch_one(db, same), now_us, every_us):
+        if not _is_due(await rows.fetch_one(db, lease_query), now_us, every_us):
             return False
     due_us = now_us // every_us * every_us + every_us
     async with service.database.write() as db:
-        row = await rows.fetch_one(db, same)
+        row = await rows.fetch_one(db, lease_query)
         if not _is_due(row, now_us, every_us):
             return False
         if row is None:

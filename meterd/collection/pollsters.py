@@ -182,33 +182,33 @@ async def deleted_resources(
     Deleted servers and their devices get the exact deletion time; others get `now_us`. `images` is
     separate from `existing` because users can choose image IDs.
     """
-    of = RESOURCES.c.attributes["instance_id"].as_string().label("of")
-    names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.type, of
-    left = [
+    instance_id = RESOURCES.c.attributes["instance_id"].as_string().label("of")
+    columns = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.type, instance_id
+    deleted = [
         row
-        for row in await rows.fetch_all(db, sa.select(*names).where(*ACTIVE_RESOURCE, ~IS_BUCKET))
+        for row in await rows.fetch_all(db, sa.select(*columns).where(*ACTIVE_RESOURCE, ~IS_BUCKET))
         if row["original_resource_id"] not in (images if row["type"] == "image" else existing)
     ]
     server_of = {
         row["id"]: row["id"] if row["type"] == TYPES[SERVER] else row["of"]
-        for row in left
+        for row in deleted
         if row["type"] in TYPES.values()
     }
-    since: dict[str, int] = {}
-    were = sorted(set(server_of.values()))
-    for at in range(0, len(were), BATCH_SIZE):
-        server_rows = await rows.filter_in(db, servers.TABLE, "id", were[at : at + BATCH_SIZE])
-        since |= {row["id"]: row["deleted_us"] for row in server_rows if row["deleted_us"]}
-    return [(row["id"], since.get(server_of.get(row["id"], ""), now_us)) for row in left]
+    deleted_at: dict[str, int] = {}
+    server_ids = sorted(set(server_of.values()))
+    for at in range(0, len(server_ids), BATCH_SIZE):
+        server_rows = await rows.filter_in(db, servers.TABLE, "id", server_ids[at : at + BATCH_SIZE])
+        deleted_at |= {row["id"]: row["deleted_us"] for row in server_rows if row["deleted_us"]}
+    return [(row["id"], deleted_at.get(server_of.get(row["id"], ""), now_us)) for row in deleted]
 
 
-async def deleted_buckets(db: Connection, existing: set[str], unknown: set[str]) -> list[str]:
-    """Return the resource IDs of deleted buckets, skipping projects in `unknown`."""
-    names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.project_id
+async def deleted_buckets(db: Connection, existing: set[str], unreadable: set[str]) -> list[str]:
+    """Return the resource IDs of deleted buckets, skipping projects in `unreadable`."""
+    columns = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.project_id
     return [
         row["id"]
-        for row in await rows.fetch_all(db, sa.select(*names).where(*ACTIVE_RESOURCE, IS_BUCKET))
-        if row["original_resource_id"] not in existing and row["project_id"] not in unknown
+        for row in await rows.fetch_all(db, sa.select(*columns).where(*ACTIVE_RESOURCE, IS_BUCKET))
+        if row["original_resource_id"] not in existing and row["project_id"] not in unreadable
     ]
 
 
@@ -270,18 +270,18 @@ class Pollsters:
             existing |= await existing_server_resources(db)
             projects = await self._projects(db)
             existing |= {caller_resource(row["id"], now_us).name for row in projects}
-            left = await deleted_resources(
+            deleted = await deleted_resources(
                 db, existing | {row["id"] for row in projects}, images, now_us
             )
         await self._store_levels(levels, taken_us)
-        object_levels, unknown = await self._accounts(projects)
+        object_levels, unreadable = await self._accounts(projects)
         await self._store_levels(object_levels, taken_us)
         async with service.database.read() as db:
             buckets = await deleted_buckets(
-                db, {resource.name for resource, _ in object_levels}, unknown
+                db, {resource.name for resource, _ in object_levels}, unreadable
             )
-        left += [(name, now_us) for name in buckets]
-        await self._registry.end(left)
+        deleted += [(name, now_us) for name in buckets]
+        await self._registry.end(deleted)
         while await self._registry.purge_expired():
             pass
         while await self._registry.purge_excess(IS_BUCKET, DELETED_BUCKETS_MAX):
@@ -316,19 +316,19 @@ class Pollsters:
             list[Level](),
             self._service.now_us(),
         )
-        settings, unknown = self._settings.now(), set[str]()
+        settings, unreadable = self._settings.now(), set[str]()
         meters = (*settings.levels.meters, *settings.traffic)
         if fetch_account is None or not any(name.startswith("storage.") for name in meters):
-            return levels, unknown
-        waiting = iter(projects)
+            return levels, unreadable
+        pending = iter(projects)
 
         async def poll_accounts() -> None:
-            for row in waiting:
+            for row in pending:
                 try:
                     account = await fetch_account(row["id"])
                 except RingstackError as error:
                     log.warning("failed to count the objects of project %s: %s", row["id"], error)
-                    unknown.add(row["id"])
+                    unreadable.add(row["id"])
                     continue
                 if account.containers or self._registry.is_cached(
                     account_resource(row["id"], now_us)
@@ -338,4 +338,4 @@ class Pollsters:
         async with asyncio.TaskGroup() as group:
             for _ in range(CONCURRENT_ACCOUNTS):
                 group.create_task(poll_accounts())
-        return levels, unknown
+        return levels, unreadable

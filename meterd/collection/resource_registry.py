@@ -150,8 +150,8 @@ class ResourceRegistry:
     async def _refresh_policies(self, policy_names: Collection[str] = ()) -> None:
         """Reload the policies' retention if it is stale or lacks a requested policy."""
         now_us = self._service.now_us()
-        is_known = self._retention_s and self._retention_s.keys() >= set(policy_names)
-        if is_known and abs(now_us - self._retention_loaded_us) < CACHE_TTL_US:
+        has_all = self._retention_s and self._retention_s.keys() >= set(policy_names)
+        if has_all and abs(now_us - self._retention_loaded_us) < CACHE_TTL_US:
             return
         async with self._service.database.read() as db:
             policy_rows = await rows.fetch_all(db, sa.select(POLICIES))
@@ -193,30 +193,30 @@ class ResourceRegistry:
             self._cache[row["id"]] = StoredResource(row, metrics_by_name, self._service.now_us())
 
     async def _ensure_resources(self, samples: Sequence[ResourceSample]) -> None:
-        unsure = [sample for sample in samples if not self._is_current(sample)]
-        await self._refresh_resources(unsure)
+        stale = [sample for sample in samples if not self._is_current(sample)]
+        await self._refresh_resources(stale)
         new = list(
             {
-                sample.resource.id: sample for sample in unsure if not self._is_current(sample)
+                sample.resource.id: sample for sample in stale if not self._is_current(sample)
             }.values()
         )
         for at in range(0, len(new), BATCH_SIZE):
             batch = new[at : at + BATCH_SIZE]
             ids = [sample.resource.id for sample in batch]
-            lost: list[str] = []
+            deleted_metrics: list[str] = []
             try:
                 async with self._service.database.write() as db:
                     # Another process may have created them meanwhile.
                     await self._read(db, ids)
                     for sample in batch:
-                        lost += await self._sync_resource(db, sample)
+                        deleted_metrics += await self._sync_resource(db, sample)
                     await self._read(db, ids)
             except BaseException:
                 # The transaction may not have committed, so drop the rows cached within it.
                 for name in ids:
                     self._cache.pop(name, None)
                 raise
-            await metrics.delete_points(self._service, lost)
+            await metrics.delete_points(self._service, deleted_metrics)
 
     async def _sync_resource(self, db: Connection, sample: ResourceSample) -> list[str]:
         """Create or update a resource and its metrics.
@@ -224,24 +224,24 @@ class ResourceRegistry:
         Return the IDs of conflicting metrics that were deleted.
         """
         resource, stored = sample.resource, self._cache.get(sample.resource.id)
-        lost: list[str] = []
+        deleted_metrics: list[str] = []
         if stored is not None and not stored.yields_to(resource):
-            return lost
+            return deleted_metrics
         if stored is not None and stored.row["creator_user_id"] != SERVICE.user_id:
             # A user created a resource with this ID. Delete it, so that none of the user's data
             # remains.
-            lost, stored = await resources.delete(db, [resource.id]), None
+            deleted_metrics, stored = await resources.delete(db, [resource.id]), None
         if stored is not None and stored.row["project_id"] != resource.project_id:
             await resources.archive_under_new_id(self._service, db, stored.row)
             stored = None
-        facts = {
+        fields = {
             "user_id": resource.user_id,
             "project_id": resource.project_id,
             "attributes": resource.attributes,
         }
         if stored is None:
             await self._ensure_type(db, resource.type)
-            new = {**facts, "id": (resource.name, resource.id), "started_us": resource.started_us}
+            new = {**fields, "id": (resource.name, resource.id), "started_us": resource.started_us}
             await resources.create(self._service, db, {"name": resource.type}, CREATOR_COLUMNS, new)
         elif not stored.is_up_to_date(resource):
             row = stored.row
@@ -251,11 +251,11 @@ class ResourceRegistry:
                 await rows.update_where(db, RESOURCES, columns, RESOURCES.c.id == resource.id)
                 row = row | columns
             times = {"started_us": resource.started_us, "ended_us": None}
-            await resources.change(self._service, db, row, {**facts, **times})
+            await resources.change(self._service, db, row, {**fields, **times})
         missing = sample.values.keys() - (stored.metrics.keys() if stored else set())
         if missing:
-            lost += await self._add_metrics(db, resource.id, sorted(missing))
-        return lost
+            deleted_metrics += await self._add_metrics(db, resource.id, sorted(missing))
+        return deleted_metrics
 
     async def _ensure_type(self, db: Connection, name: str) -> None:
         """Recreate a built-in resource type if an administrator has deleted it."""
@@ -267,9 +267,9 @@ class ResourceRegistry:
     async def _add_metrics(
         self, db: Connection, resource_id: str, names: Collection[str]
     ) -> list[str]:
-        same = (METRICS.c.resource_id == resource_id, METRICS.c.name.in_(names))
+        match = (METRICS.c.resource_id == resource_id, METRICS.c.name.in_(names))
         conflicting_ids = [
-            row["id"] for row in await rows.fetch_all(db, sa.select(METRICS).where(*same))
+            row["id"] for row in await rows.fetch_all(db, sa.select(METRICS).where(*match))
         ]
         if conflicting_ids:
             await rows.delete(db, METRICS, METRICS.c.id.in_(conflicting_ids))
@@ -299,30 +299,30 @@ class ResourceRegistry:
 
     async def sync_policy(self) -> None:
         """Update the archive policy to match the operator's settings file."""
-        desired, same = self._settings.now().policy, POLICIES.c.name == POLICY
+        desired, match = self._settings.now().policy, POLICIES.c.name == POLICY
         async with self._service.database.read() as db:
-            row = await rows.fetch_one(db, sa.select(POLICIES).where(same))
+            row = await rows.fetch_one(db, sa.select(POLICIES).where(match))
         if row is not None and any(row[name] != value for name, value in desired.items()):
             async with self._service.database.write() as db:
-                await rows.update_where(db, POLICIES, desired, same)
+                await rows.update_where(db, POLICIES, desired, match)
             self._retention_loaded_us = 0
 
     async def purge_expired(self) -> int:
         """Delete a batch of ended resources past all retention, and return the count."""
         await self._refresh_policies()
-        until_us = self._service.now_us() - max(self._retention_s.values()) * 1_000_000
-        old = (resources.CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us < until_us)
+        cutoff_us = self._service.now_us() - max(self._retention_s.values()) * 1_000_000
+        old = (resources.CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us < cutoff_us)
         return await self._remove(sa.select(RESOURCES.c.id).where(*old))
 
-    async def purge_excess(self, which: sa.ColumnElement[bool], count_max: int) -> int:
+    async def purge_excess(self, condition: sa.ColumnElement[bool], count_max: int) -> int:
         """Delete ended resources beyond each project's newest `count_max`.
 
-        Only resources matching `which` count. One batch is deleted per call, and its size is
+        Only resources matching `condition` count. One batch is deleted per call, and its size is
         returned.
         """
         order = RESOURCES.c.ended_us.desc(), RESOURCES.c.id
         age = sa.func.row_number().over(partition_by=RESOURCES.c.project_id, order_by=order)
-        ended = resources.CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us.is_not(None), which
+        ended = resources.CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us.is_not(None), condition
         ranked = sa.select(RESOURCES.c.id, age.label("age")).where(*ended).subquery()
         return await self._remove(sa.select(ranked.c.id).where(ranked.c.age > count_max))
 
@@ -333,13 +333,13 @@ class ResourceRegistry:
                 return 0
         async with self._service.database.write() as db:
             names = list((await db.execute(batch_query)).scalars())
-            lost = await resources.delete(db, names)
-        await metrics.delete_points(self._service, lost)
+            deleted_metrics = await resources.delete(db, names)
+        await metrics.delete_points(self._service, deleted_metrics)
         return len(names)
 
-    async def end(self, gone: Iterable[tuple[str, int]]) -> None:
+    async def end(self, end_times: Iterable[tuple[str, int]]) -> None:
         """Set the end time of resources, given (resource ID, end time) pairs."""
-        ended = dict(gone)
+        ended = dict(end_times)
         names = list(ended)
         for at in range(0, len(names), BATCH_SIZE):
             async with self._service.database.write() as db:

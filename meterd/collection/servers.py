@@ -92,7 +92,7 @@ async def owned(
     host_servers = {row["id"]: row for row in await servers.list_on_host(db, host)}
     reported_ids = {reading.server_id for reading in readings}
     parts = await parts_of(db, sorted(reported_ids & host_servers.keys()))
-    now = [
+    current = [
         (
             to_resource(host_servers[reading.server_id], reading.kind, reading.part),
             with_sizes(host_servers[reading.server_id], reading),
@@ -101,13 +101,13 @@ async def owned(
         if reading.server_id in host_servers
         and (reading.kind == SERVER or (reading.server_id, reading.kind, reading.part) in parts)
     ]
-    left = await _previously_hosted(db, host, taken_us, sorted(reported_ids - host_servers.keys()))
-    then = [
-        (to_resource(left[reading.server_id], reading.kind, reading.part), reading)
+    former_servers = await _previously_hosted(db, host, taken_us, sorted(reported_ids - host_servers.keys()))
+    former = [
+        (to_resource(former_servers[reading.server_id], reading.kind, reading.part), reading)
         for reading in readings
-        if reading.server_id in left
+        if reading.server_id in former_servers
     ]
-    return HostResources(now, then)
+    return HostResources(current, former)
 
 
 async def _previously_hosted(
@@ -117,16 +117,16 @@ async def _previously_hosted(
     if not server_ids:
         return {}
     former = await rows.fetch_all(db, sa.select(RESOURCES).where(RESOURCES.c.id.in_(server_ids)))
-    were = {row["id"] for row in former if _was_on(row, host, taken_us)}
-    server_rows = await rows.filter_in(db, servers.TABLE, "id", sorted(were))
+    hosted_ids = {row["id"] for row in former if _was_on(row, host, taken_us)}
+    server_rows = await rows.filter_in(db, servers.TABLE, "id", sorted(hosted_ids))
     return {row["id"]: row for row in server_rows}
 
 
 def _was_on(row: Row, host: str, taken_us: int) -> bool:
-    begun = row["revision"] == 1 or row["revision_start_us"] <= taken_us
+    has_started = row["revision"] == 1 or row["revision_start_us"] <= taken_us
     ends = [end_us for end_us in (row["revision_end_us"], row["ended_us"]) if end_us is not None]
     return (
         row["attributes"].get("host") == host
-        and begun
+        and has_started
         and all(taken_us < end_us for end_us in ends)
     )

@@ -89,9 +89,9 @@ class Settings(NamedTuple):
 
 def _interval(value: Any, path: Place = ()) -> int:
     seconds = span(value, path) / SECOND_NS
-    least, most = INTERVAL_S
-    if not least <= seconds <= most or seconds != int(seconds):
-        raise invalid_value(f"the interval must be an integer from {least} to {most} seconds", path)
+    minimum, maximum = INTERVAL_S
+    if not minimum <= seconds <= maximum or seconds != int(seconds):
+        raise invalid_value(f"the interval must be an integer from {minimum} to {maximum} seconds", path)
     return int(seconds)
 
 
@@ -102,9 +102,9 @@ def _seconds(value: Any, path: Place = ()) -> int:
 def _meters_of(group: Mapping[str, Mapping[str, str]]) -> Check:
     meter_names = names_of(group)
 
-    def name(value: Any, place: Place) -> str:
+    def name(value: Any, item_path: Place) -> str:
         if value not in meter_names:
-            raise InputFault(f"meter {str(value)[:80]!r} is not valid here", place)
+            raise InputFault(f"meter {str(value)[:80]!r} is not valid here", item_path)
         return str(value)
 
     check_list = listed(name, most=len(meter_names))
@@ -164,12 +164,12 @@ CHECK = fields(
 )
 
 
-def read(written: str) -> Settings:
+def read(source: str) -> Settings:
     """Parse settings over the defaults, or raise Refused with the line number."""
-    merged, overrides = yaml_lines.read(DEFAULTS, CHECK), yaml_lines.read(written, CHECK)
+    merged, overrides = yaml_lines.read(DEFAULTS, CHECK), yaml_lines.read(source, CHECK)
     for name, value in overrides.items():
-        is_part = name in {"servers", "levels", "traffic", "batches", "usage", "webhooks"}
-        merged[name] = merged[name] | value if is_part else value
+        is_section = name in {"servers", "levels", "traffic", "batches", "usage", "webhooks"}
+        merged[name] = merged[name] | value if is_section else value
     servers, levels = (
         HostSettings(merged[name]["interval"], merged[name]["meters"])
         for name in ("servers", "levels")
@@ -270,5 +270,5 @@ def dump_settings(settings: Settings) -> str:
             "ports": list(settings.webhooks.ports),
         },
     }
-    written: str = yaml.safe_dump(document, sort_keys=False, width=100)
-    return written
+    source: str = yaml.safe_dump(document, sort_keys=False, width=100)
+    return source

@@ -50,11 +50,11 @@ class TrafficCalls:
         by_project: dict[str, list[Used]] = {}
         for entry in report.used if self._settings.now().traffic else ():
             by_project.setdefault(entry.project_id, []).append(entry)
-        names, samples = sorted(by_project), list[ResourceSample]()
-        for at in range(0, len(names), BATCH_SIZE):
+        project_ids, samples = sorted(by_project), list[ResourceSample]()
+        for at in range(0, len(project_ids), BATCH_SIZE):
             async with self._service.database.read() as db:
                 project_rows = await rows.filter_in(
-                    db, identity.project, "id", names[at : at + BATCH_SIZE]
+                    db, identity.project, "id", project_ids[at : at + BATCH_SIZE]
                 )
             for row in project_rows:
                 samples += await self._project_samples(by_project[row["id"]], report.taken_us)
@@ -90,6 +90,6 @@ class TrafficCalls:
     ) -> ResourceSample:
         counts = ((entry.requests, entry.incoming_bytes, entry.outgoing_bytes) for entry in entries)
         values = zip(meters, map(sum, zip(*counts, strict=True)), strict=True)
-        chosen = self._settings.now().traffic
-        enabled_values = {name: float(value) for name, value in values if name in chosen}
+        enabled_meters = self._settings.now().traffic
+        enabled_values = {name: float(value) for name, value in values if name in enabled_meters}
         return ResourceSample(resource, resource.started_us, enabled_values)

@@ -45,12 +45,12 @@ def _check_names(node: yaml.Node | None) -> None:
             _check_names(item)
 
 
-def read(written: str, check: Check, loader: type[yaml.SafeLoader] = yaml.SafeLoader) -> Any:
+def read(source: str, check: Check, loader: type[yaml.SafeLoader] = yaml.SafeLoader) -> Any:
     """Parse and validate YAML, or raise Refused with the line number in its message."""
     try:
-        node = yaml.compose(written, loader)
+        node = yaml.compose(source, loader)
         _check_names(node)
-        document = yaml.load(written, loader)  # noqa: S506 - the loader is a SafeLoader
+        document = yaml.load(source, loader)  # noqa: S506 - the loader is a SafeLoader
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)
         line_prefix = f"line {mark.line + 1}: " if mark else ""
@@ -64,6 +64,6 @@ def read(written: str, check: Check, loader: type[yaml.SafeLoader] = yaml.SafeLo
         return check({} if document is None else document, ())
     except InputFault as fault:
         reason = fault.reason.removesuffix(" for dictionary value")
-        where = ".".join(map(str, fault.path))
+        key_path = ".".join(map(str, fault.path))
         line = line_of(node, fault.path)
-        raise Refused("BadSettings", f"line {line}: {where}: {reason}") from None
+        raise Refused("BadSettings", f"line {line}: {key_path}: {reason}") from None

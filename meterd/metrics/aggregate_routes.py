@@ -61,24 +61,24 @@ class Aggregates:
     async def aggregates(self, call: ApiRequest) -> Any:
         """Evaluate operations on metrics given by ID, or by name in searched resources."""
         history, details = (arguments.flag(call, name) for name in ("use_history", "details"))
-        about = reading.parse_measures_query(self._service, call)
-        if about.fill is None and about.overlap is None:
-            about = about._replace(fill="dropna")
+        options = reading.parse_measures_query(self._service, call)
+        if options.fill is None and options.overlap is None:
+            options = options._replace(fill="dropna")
         body = BODY(body_of(call), ())
         reader = Reader()
         operations = reader.operations(body["operations"], ("operations",))
         groups = sorted(set(arguments.get_all(call, "groupby")))
-        question = AggregateQuery(operations, list(reader.references), about, groups, details)
+        query = AggregateQuery(operations, list(reader.references), options, groups, details)
         if "resource_type" not in body and "search" not in body:
-            return await self._aggregate_by_ids(call, question)
+            return await self._aggregate_by_ids(call, query)
         for name in ("resource_type", "search"):
             if name not in body:
                 raise InputFault("required key not provided", (name,))
-        work = self._aggregate_history if history and groups else self._aggregate_by_search
-        return await work(call, question, body)
+        handler = self._aggregate_history if history and groups else self._aggregate_by_search
+        return await handler(call, query, body)
 
-    async def _aggregate_by_ids(self, call: ApiRequest, question: AggregateQuery) -> Any:
-        references = question.references
+    async def _aggregate_by_ids(self, call: ApiRequest, query: AggregateQuery) -> Any:
+        references = query.references
         names = [uuid_text(name) or "" for name, _ in references]
         if "" in names:
             description = {"reason": "badly formed hexadecimal UUID string", "detail": references}
@@ -87,15 +87,15 @@ class Aggregates:
         if missing := sorted(set(names) - set(selected.metrics)):
             description = {"reason": "Provided metrics don't exists", "detail": missing}
             raise MetricFault(404, {"cause": "Unknown metrics", **description})
-        referred = [
+        referenced = [
             ReferencedMetric(
                 selected.metrics[name], selected.policy_of(selected.metrics[name]), key[1], key
             )
             for name, key in zip(names, references, strict=True)
         ]
-        (result,) = await self._calculate([job_of(referred, question.operations, question.about)])
-        body: dict[str, Any] = {"measures": _measures(result, referred)}
-        if question.details:
+        (result,) = await self._calculate([job_of(referenced, query.operations, query.about)])
+        body: dict[str, Any] = {"measures": _measures(result, referenced)}
+        if query.details:
             body["references"] = [
                 metrics.render_metric(row, selected.policy_of(row))
                 | {"resource": _owner(selected.resources.get(row["resource_id"]))}
@@ -108,38 +108,38 @@ class Aggregates:
         return [require_result(result) for result in results]
 
     async def _aggregate_by_search(
-        self, call: ApiRequest, question: AggregateQuery, body: Row
+        self, call: ApiRequest, query: AggregateQuery, body: Row
     ) -> Any:
         kind, resource_rows = await selection.search_resources(
-            self._service, call, body["resource_type"], body["search"], question.groups
+            self._service, call, body["resource_type"], body["search"], query.groups
         )
         async with self._database.read() as db:
             resource_views = await resources.render_resources(db, kind, resource_rows)
-            by_resource = await selection.referenced_metrics(db, resource_rows, question.references)
+            by_resource = await selection.referenced_metrics(db, resource_rows, query.references)
         parts: list[tuple[dict[str, Any], list[ReferencedMetric]]] = []
-        for group, members in groupby(resource_views, partial(group_of, question.groups)):
-            referred = [reference for member in members for reference in by_resource[member["id"]]]
-            if referred:
-                parts.append((group, referred))
+        for group, members in groupby(resource_views, partial(group_of, query.groups)):
+            referenced = [reference for member in members for reference in by_resource[member["id"]]]
+            if referenced:
+                parts.append((group, referenced))
         if not parts:
-            raise question.no_match_error()
-        selection.check_size([referred for _, referred in parts])
-        answers = await self._calculate(
+            raise query.no_match_error()
+        selection.check_size([referenced for _, referenced in parts])
+        results = await self._calculate(
             [
-                job_of(group_metrics, question.operations, question.about)
+                job_of(group_metrics, query.operations, query.about)
                 for _, group_metrics in parts
             ]
         )
         bodies = []
-        for (group, referred), result in zip(parts, answers, strict=True):
-            measures: dict[str, Any] = {"measures": _measures(result, referred)}
-            if question.details:
-                measures["references"] = _references(resource_views, referred)
+        for (group, referenced), result in zip(parts, results, strict=True):
+            measures: dict[str, Any] = {"measures": _measures(result, referenced)}
+            if query.details:
+                measures["references"] = _references(resource_views, referenced)
             bodies.append({"group": group, "measures": measures})
-        return bodies if question.groups else bodies[0]["measures"]
+        return bodies if query.groups else bodies[0]["measures"]
 
     async def _aggregate_history(
-        self, call: ApiRequest, question: AggregateQuery, body: Row
+        self, call: ApiRequest, query: AggregateQuery, body: Row
     ) -> Any:
         """Aggregate by group, counting each resource in the group it had at each time."""
         kind, revision_rows = await selection.search_resources(
@@ -147,17 +147,17 @@ class Aggregates:
             call,
             body["resource_type"],
             body["search"],
-            question.groups,
-            during=question.about,
+            query.groups,
+            during=query.about,
         )
         async with self._database.read() as db:
             resource_views = await resources.render_resources(db, kind, revision_rows)
             metrics_by_resource = await selection.referenced_metrics(
-                db, revision_rows, question.references
+                db, revision_rows, query.references
             )
         parts = []
         for group, periods in resource_history.grouped(
-            revision_rows, resource_views, question.groups, question.about
+            revision_rows, resource_views, query.groups, query.about
         ):
             measured_periods = [
                 period for period in periods if metrics_by_resource[period.resource_id]
@@ -165,8 +165,8 @@ class Aggregates:
             jobs = [
                 job_of(
                     metrics_by_resource[period.resource_id],
-                    question.operations,
-                    question.about._replace(start=period.start, stop=period.stop),
+                    query.operations,
+                    query.about._replace(start=period.start, stop=period.stop),
                 )
                 for period in measured_periods
             ]
@@ -182,19 +182,19 @@ class Aggregates:
                         ],
                     )
                 )
-        selection.check_size([referred for _, _, referred in parts])
+        selection.check_size([referenced for _, _, referenced in parts])
         request = [jobs for _, jobs, _ in parts]
-        answers = await self._service.measures.calculate("metric.history", request)
+        results = await self._service.measures.calculate("metric.history", request)
         bodies = []
-        for (group, _, referred), result in zip(parts, answers, strict=True):
+        for (group, _, referenced), result in zip(parts, results, strict=True):
             aggregated = require_result(result)["aggregated"]
             if aggregated != b"[]":
                 measures: dict[str, Any] = {"measures": {"aggregated": msgspec.Raw(aggregated)}}
-                if question.details:
-                    measures["references"] = _references(resource_views, referred)
+                if query.details:
+                    measures["references"] = _references(resource_views, referenced)
                 bodies.append({"group": group, "measures": measures})
         if not bodies:
-            raise question.no_match_error()
+            raise query.no_match_error()
         return bodies
 
 
@@ -208,10 +208,10 @@ def _owner(row: Row | None) -> dict[str, Any] | None:
 
 
 def _references(
-    resource_views: Sequence[dict[str, Any]], referred: Sequence[ReferencedMetric]
+    resource_views: Sequence[dict[str, Any]], referenced: Sequence[ReferencedMetric]
 ) -> list[dict[str, Any]]:
     """Return the resources that own the referenced metrics."""
-    names = {reference.resource["id"] for reference in referred if reference.resource is not None}
+    names = {reference.resource["id"] for reference in referenced if reference.resource is not None}
     return [
         resource_view
         for resource_view in {each["id"]: each for each in resource_views}.values()
@@ -219,12 +219,12 @@ def _references(
     ]
 
 
-def _measures(result: Any, referred: Sequence[ReferencedMetric]) -> dict[str, Any]:
+def _measures(result: Any, referenced: Sequence[ReferencedMetric]) -> dict[str, Any]:
     """Return the aggregated series, or each series by resource, name and method."""
     if "aggregated" in result:
         return {"aggregated": msgspec.Raw(result["aggregated"])}
     measures_tree: dict[str, Any] = {}
-    for reference, json in zip(referred, result["series"], strict=False):
+    for reference, json in zip(referenced, result["series"], strict=False):
         branch = measures_tree
         if reference.resource is not None:
             branch = branch.setdefault(reference.resource["id"], {})

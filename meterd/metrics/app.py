@@ -83,15 +83,15 @@ def routes_of(service: Service) -> list[Route]:
 
 def accepted(request: Request) -> list[str]:
     """Return the accepted media types, most preferred first; `*/*` by default."""
-    weighed: list[tuple[float, int, str]] = []
+    weighted: list[tuple[float, int, str]] = []
     for media_range in (request.header("accept") or "*/*").lower().split(","):
         kind, *parameters = (part.strip() for part in media_range.split(";"))
         weight = next((part[2:] for part in parameters if part.startswith("q=")), "1")
         try:
-            weighed.append((-float(weight), len(weighed), kind))
+            weighted.append((-float(weight), len(weighted), kind))
         except ValueError:
             continue
-    return [kind for weight, _, kind in sorted(weighed) if weight < 0]
+    return [kind for weight, _, kind in sorted(weighted) if weight < 0]
 
 
 class MetricApp(App):
@@ -102,14 +102,14 @@ class MetricApp(App):
 
     async def handle(self, request: Request) -> Response:
         request.path = SLASHES.sub("/", request.path)  # gnocchiclient doubles some slashes.
-        kinds = accepted(request)
-        if JSON_TYPES.isdisjoint(kinds):
-            refused = error_response(Fault(406, "Answers are application/json."))
-            return page_of(refused)
+        media_types = accepted(request)
+        if JSON_TYPES.isdisjoint(media_types):
+            rejection = error_response(Fault(406, "Answers are application/json."))
+            return page_of(rejection)
         response = await super().handle(request)
         # Gnocchi's clients expect HTML by default only for client errors.
-        pages = PAGE_TYPES if response.status < 500 else PAGE_TYPES - JSON_TYPES
-        if response.status >= 400 and kinds[0] in pages:
+        html_types = PAGE_TYPES if response.status < 500 else PAGE_TYPES - JSON_TYPES
+        if response.status >= 400 and media_types[0] in html_types:
             return page_of(response)
         if isinstance(response.body, bytes) and 0 < len(response.body) <= SPACED_BYTES_MAX:
             response.body = msgspec.json.format(response.body, indent=0)

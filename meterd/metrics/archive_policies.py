@@ -130,8 +130,8 @@ class ArchivePolicies:
             if await get_policy(db, row["name"]) is not None:
                 raise MetricFault(409, f"Archive policy {row['name']} already exists")
             await rows.insert(db, POLICIES, row)
-        where = (("Location", call.url("v1", "archive_policy", row["name"])),)
-        return ApiResponse(archive_policy.render_policy(row), headers=where)
+        headers = (("Location", call.url("v1", "archive_policy", row["name"])),)
+        return ApiResponse(archive_policy.render_policy(row), headers=headers)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one archive policy."""
@@ -199,8 +199,8 @@ class ArchivePolicies:
             if await rows.count(db, RULES) >= RULES_MAX:
                 raise MetricFault(400, f"The limit of {RULES_MAX} rules has been reached")
             await rows.insert(db, RULES, row)
-        where = (("Location", call.url("v1", "archive_policy_rule", row["name"])),)
-        return ApiResponse(row, headers=where)
+        headers = (("Location", call.url("v1", "archive_policy_rule", row["name"])),)
+        return ApiResponse(row, headers=headers)
 
     @staticmethod
     async def _rule(db: Connection, name: str) -> Row | None:

@@ -28,12 +28,12 @@ def get_all(call: ApiRequest, name: str) -> list[str]:
     return [value for field, value in call.query.fields if field == name]
 
 
-def _read(call: ApiRequest, name: str, read: Callable[[str], Any], reason: str = "") -> Any:
+def _read(call: ApiRequest, name: str, parse: Callable[[str], Any], reason: str = "") -> Any:
     raw = call.query.get(name)
     if raw is None:
         return None
     try:
-        return read(raw)
+        return parse(raw)
     except ValueError as error:
         raise invalid_argument(name, reason or str(error)) from None
 

@@ -70,12 +70,12 @@ def spec_of(value: Any, path: Path = (), *, options: bool = False) -> Spec:
         validators["options"] = fields({"fill": lambda fill, _: fill})
     parsed = fields(validators)(value, path)
     spec = {"type": kind, "required": True, **DEFAULTS.get(kind, {}), **parsed}
-    least = spec.get("min_length", spec.get("min"))
-    most = spec.get("max_length", spec.get("max"))
-    if least is not None and most is not None and least > most:
+    minimum = spec.get("min_length", spec.get("min"))
+    maximum = spec.get("max_length", spec.get("max"))
+    if minimum is not None and maximum is not None and minimum > maximum:
         message = (
-            f"Resource attribute value min (or min_length) {least} must be less or equal to "
-            f"max (or max_length) {most}!"
+            f"Resource attribute value min (or min_length) {minimum} must be less or equal to "
+            f"max (or max_length) {maximum}!"
         )
         raise MetricFault(400, f"Invalid input: {message}")
     return spec
@@ -107,13 +107,13 @@ def check_of(spec: Spec, now_ns: int) -> Check:
     return _between(spec["min"], spec["max"])
 
 
-def _between(least: float | None, most: float | None) -> Check:
+def _between(minimum: float | None, maximum: float | None) -> Check:
     def check(value: Any, path: Path = ()) -> float | int:
         number: float | int = real(value, path)
-        if least is not None and number < least:
-            raise invalid_value(f"value must be at least {least}", path)
-        if most is not None and number > most:
-            raise invalid_value(f"value must be at most {most}", path)
+        if minimum is not None and number < minimum:
+            raise invalid_value(f"value must be at least {minimum}", path)
+        if maximum is not None and number > maximum:
+            raise invalid_value(f"value must be at most {maximum}", path)
         return number
 
     return check

@@ -151,13 +151,13 @@ class Batches:
         """Raise Fault 400 if a new metric's resource is missing, or 403 if forbidden."""
         owners = sorted({owner for owner, _ in missing})
         resources_by_id = {row["id"]: row for row in await resources.by_ids(db, owners)}
-        lost = [
+        unknown = [
             {"resource_id": owner, "original_resource_id": original[owner]}
             for owner in owners
             if owner not in resources_by_id
         ]
-        if lost:
-            raise MetricFault(400, {"cause": "Unknown resources", "detail": lost[:REPORTED_MAX]})
+        if unknown:
+            raise MetricFault(400, {"cause": "Unknown resources", "detail": unknown[:REPORTED_MAX]})
         for row in resources_by_id.values():
             call.allow("update resource", resources.policy_target(row))
 

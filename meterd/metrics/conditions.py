@@ -42,7 +42,7 @@ def headers(tag: str, changed_us: int) -> Headers:
 def check(request: Request, tag: str, changed_us: int) -> None:
     """Raise Fault 412 if a precondition fails, or 304 if a reader is up to date."""
     changed = moment_of(changed_us)
-    reads = request.method in {"GET", "HEAD"}
+    is_read = request.method in {"GET", "HEAD"}
     if_match, if_none_match = (
         _tags(request.header(name)) for name in ("if-match", "if-none-match")
     )
@@ -55,8 +55,8 @@ def check(request: Request, tag: str, changed_us: int) -> None:
             raise Fault(412, "The resource has changed.")
     if if_none_match is not None:
         if if_none_match & {tag, "*"}:
-            raise Fault(304 if reads else 412, "The resource has not changed.")
-    elif reads:
+            raise Fault(304 if is_read else 412, "The resource has not changed.")
+    elif is_read:
         since = _moment(request.header("if-modified-since"))
         if since is not None and since >= changed:
             raise Fault(304, "The resource has not changed.")

@@ -47,11 +47,11 @@ def visible(
     rule: str,
     table: sa.FromClause,
     project_of_resource: sa.ColumnElement[bool] | None,
-    within: str = "",
+    target_key: str = "",
 ) -> sa.ColumnElement[bool]:
     """Return the SQL condition for the rows that policy lets the caller list.
 
-    `project_of_resource` selects rows that belong to the caller's project, and `within` is the key
+    `project_of_resource` selects rows that belong to the caller's project, and `target_key` is the key
     under which the rule sees that resource.
 
     Raises:
@@ -62,20 +62,20 @@ def visible(
         return sa.true()
     identity = call.identity
     project = identity.project_id
-    ways: list[sa.ColumnElement[bool]] = []
+    conditions: list[sa.ColumnElement[bool]] = []
     if call.is_allowed(rule, creator_fields(creator_columns(identity))):
         created_by_project = table.c.creator_project_id == project
-        ways.append(
+        conditions.append(
             created_by_project
             if project
             else created_by_project & (table.c.creator_user_id == identity.user_id)
         )
     owned: dict[str, Any] = {"project_id": project or None}
     if project_of_resource is not None and call.is_allowed(
-        rule, {within: owned} if within else owned
+        rule, {target_key: owned} if target_key else owned
     ):
-        ways.append(project_of_resource)
-    if not ways:
+        conditions.append(project_of_resource)
+    if not conditions:
         raise forbidden()
     call.allowed = True
-    return sa.or_(*ways)
+    return sa.or_(*conditions)

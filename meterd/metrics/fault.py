@@ -48,8 +48,8 @@ class InputFault(MetricFault):
 
 def invalid_value(reason: str, path: Sequence[Any]) -> InputFault:
     """Return an InputFault for an invalid value, worded as Gnocchi's clients expect."""
-    inside = " for dictionary value" if path and isinstance(path[-1], str) else ""
-    return InputFault(reason + inside, path)
+    suffix = " for dictionary value" if path and isinstance(path[-1], str) else ""
+    return InputFault(reason + suffix, path)
 
 
 def invalid_argument(name: str, reason: str) -> MetricFault:
@@ -67,10 +67,10 @@ def error_response(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
 
 
-def page_of(refused: Response) -> Response:
+def page_of(response: Response) -> Response:
     """Convert a JSON error response to an HTML page."""
-    assert isinstance(refused.body, bytes)
-    error_body = msgspec.json.decode(refused.body)
+    assert isinstance(response.body, bytes)
+    error_body = msgspec.json.decode(response.body)
     title = f"{error_body['code']} {error_body['title']}"
     text = escape(str(error_body["description"]))
     explanation = EXPLANATIONS.get(error_body["code"], "")
@@ -78,9 +78,9 @@ def page_of(refused: Response) -> Response:
         f"<html>\n <head>\n  <title>{title}</title>\n </head>\n <body>\n  <h1>{title}</h1>\n"
         f"  {explanation}<br /><br />\n{text}\n </body>\n</html>"
     )
-    headers = [header for header in refused.headers if header[0] != JSON[0]]
+    headers = [header for header in response.headers if header[0] != JSON[0]]
     return Response(
-        refused.status,
+        response.status,
         [(JSON[0], "text/html; charset=UTF-8"), *headers],
         page.encode("ascii", "xmlcharrefreplace"),
     )

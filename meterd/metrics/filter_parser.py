@@ -44,11 +44,11 @@ def tokens_of(text: str) -> list[Token]:
     tokens: list[Token] = []
     at, end = 0, len(text.rstrip())
     while at < end:
-        piece = TOKEN.match(text, at)
-        if piece is None or piece.lastgroup is None:
+        match = TOKEN.match(text, at)
+        if match is None or match.lastgroup is None:
             raise MetricFault(400, f"Invalid filter: Expected a name or a value (at char {at})")
-        tokens.append((piece.lastgroup, piece[piece.lastgroup]))
-        at = piece.end()
+        tokens.append((match.lastgroup, match[match.lastgroup]))
+        at = match.end()
     return tokens
 
 
@@ -130,8 +130,8 @@ class _Reader:
 
 def tree_of(text: str) -> Any:
     """Parse a filter string into a search tree, or raise Fault 400."""
-    reader = _Reader(tokens_of(text))
-    tree = reader.disjunction(0)
-    if reader.peek() is not END:
-        reader.fail("end of text")
+    parser = _Reader(tokens_of(text))
+    tree = parser.disjunction(0)
+    if parser.peek() is not END:
+        parser.fail("end of text")
     return tree

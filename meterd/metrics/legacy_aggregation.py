@@ -39,12 +39,12 @@ class LegacyAggregation:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        old = "/v1/aggregation"
+        prefix = "/v1/aggregation"
         large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
-        of_type = f"{old}/resource/{{type}}/metric/{{name}}"
+        of_type = f"{prefix}/resource/{{type}}/metric/{{name}}"
         return [
-            Route("GET", f"{old}/metric", "get metric", self.across),
-            large("POST", f"{old}/metric", "get metric", self.across),
+            Route("GET", f"{prefix}/metric", "get metric", self.across),
+            large("POST", f"{prefix}/metric", "get metric", self.across),
             large("POST", of_type, "search resource", self.across_resources),
             large("POST", "/v1/search/metric", "search metric", self.search),
         ]
@@ -116,12 +116,12 @@ class LegacyAggregation:
         self, call: ApiRequest, selected: SelectedMetrics, metric_rows: Sequence[Row]
     ) -> Any:
         """Combine the measures of several metrics into one series."""
-        about = reading.parse_measures_query(self._service, call)
+        options = reading.parse_measures_query(self._service, call)
         resample = arguments.resampling(call)
         # Validated but ignored, because written measures are always readable.
         arguments.flag(call, "refresh")
         method = call.query.get("aggregation") or "mean"
-        again = call.query.get("reaggregation") or method
+        reaggregation = call.query.get("reaggregation") or method
         if not metric_rows:
             return []
         if len(metric_rows) == 1:
@@ -130,21 +130,21 @@ class LegacyAggregation:
                 await reading.metric_measures(self._service, call, metric_rows[0], policy)
             )
         for row in metric_rows:
-            steps = list(reading.spans(selected.policy_of(row), about.granularity))
+            steps = list(reading.spans(selected.policy_of(row), options.granularity))
             has_method = method in selected.policy_of(row)["aggregation_methods"]
             if not steps or not has_method:
-                raise reading.no_aggregation(row["id"], method, about.granularity or steps[0])
-        if again not in ACROSS:
-            raise MetricFault(400, f"'{again[:80]}' cannot be used to aggregate across metrics")
-        referred = [
+                raise reading.no_aggregation(row["id"], method, options.granularity or steps[0])
+        if reaggregation not in ACROSS:
+            raise MetricFault(400, f"'{reaggregation[:80]}' cannot be used to aggregate across metrics")
+        referenced = [
             ReferencedMetric(row, selected.policy_of(row), method, (row["id"], method))
             for row in metric_rows
         ]
-        selection.check_size([referred])
+        selection.check_size([referenced])
         inner: list[Any] = ["metric", *([row["id"], method] for row in metric_rows)]
         if resample is not None:
             inner = ["resample", method, resample, inner]
-        job = job_of(referred, ["aggregate", again, inner], about)
+        job = job_of(referenced, ["aggregate", reaggregation, inner], options)
         (result,) = await self._service.measures.calculate("metric.aggregates", [job])
         return msgspec.Raw(require_result(result)["aggregated"])
 

@@ -56,12 +56,12 @@ class Reader:
 
     def _add(self, parsed: Points, measures: list[Any], path: Path) -> None:
         try:
-            stamps = [measure["timestamp"] for measure in measures]
+            timestamps = [measure["timestamp"] for measure in measures]
             values = [measure["value"] for measure in measures]
         except (KeyError, TypeError):
             raise invalid_value("unexpected measures format", path) from None
         try:
-            parsed.timestamps.extend(instants_ns(stamps, self._now_ns))
+            parsed.timestamps.extend(instants_ns(timestamps, self._now_ns))
         except ValueError as error:
             raise invalid_value(f"unexpected timestamp '{error}'", path) from None
         try:

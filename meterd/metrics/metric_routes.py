@@ -75,8 +75,8 @@ class Metrics:
         row = await rows.fetch_one(db, sa.select(METRICS).where(condition))
         if row is None:
             raise missing
-        same = (RESOURCES.c.id == row["resource_id"], resources.CURRENT)
-        owner = await rows.fetch_one(db, sa.select(RESOURCES).where(*same))
+        match = (RESOURCES.c.id == row["resource_id"], resources.CURRENT)
+        owner = await rows.fetch_one(db, sa.select(RESOURCES).where(*match))
         call.allow(None, metrics.policy_target(row, owner))
         return row, owner
 
@@ -126,8 +126,8 @@ class Metrics:
         keys = paging.keys_of(page.sorts, ("id",), column_of)
         if page.marker is not None:
             values = sa.select(*(key.column.label(f"k{at}") for at, key in enumerate(keys)))
-            same = values.where(METRICS.c.id == page.marker, *conditions)
-            marker = (await db.execute(same)).first()
+            match = values.where(METRICS.c.id == page.marker, *conditions)
+            marker = (await db.execute(match)).first()
             if marker is None:
                 raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
             conditions = [*conditions, paging.after_marker(keys, marker)]
@@ -153,8 +153,8 @@ class Metrics:
         async with self._database.write() as db:
             await quota.check(db, call)
             if owner is not None:
-                same = (RESOURCES.c.id == owner, resources.CURRENT)
-                resource = await rows.fetch_one(db, sa.select(RESOURCES).where(*same))
+                match = (RESOURCES.c.id == owner, resources.CURRENT)
+                resource = await rows.fetch_one(db, sa.select(RESOURCES).where(*match))
                 if resource is None:
                     raise resources.no_such_resource(owner)
                 call.allow("update resource", resources.policy_target(resource))
@@ -222,8 +222,8 @@ class Metrics:
         async with self._database.read() as db:
             row, _ = await self._load_addressed(db, call)
             policies = await metrics.policies_of(db, [row])
-        reader = measures.Reader(self._service.now_us() * 1000)
-        points = await reader.points(body_of(call))
+        parser = measures.Reader(self._service.now_us() * 1000)
+        points = await parser.points(body_of(call))
         await measures.store_points(self._service, {row["id"]: row}, policies, {row["id"]: points})
 
     async def get_measures(self, call: ApiRequest) -> bytes:

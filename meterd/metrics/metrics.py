@@ -123,8 +123,8 @@ async def create(
 
 
 async def _name_exists(db: Connection, resource_id: str, name: str) -> bool:
-    same = (METRICS.c.resource_id == resource_id, METRICS.c.name == name)
-    return await rows.count(db, METRICS, *same) > 0
+    match = (METRICS.c.resource_id == resource_id, METRICS.c.name == name)
+    return await rows.count(db, METRICS, *match) > 0
 
 
 async def attach(
@@ -144,8 +144,8 @@ async def attach(
     for name, spec in specs.items():
         if isinstance(spec, dict):
             continue
-        same = [METRICS.c[column] == value for column, value in made_by.items()]
-        row = await rows.fetch_one(db, sa.select(METRICS).where(METRICS.c.id == spec, *same))
+        match = [METRICS.c[column] == value for column, value in made_by.items()]
+        row = await rows.fetch_one(db, sa.select(METRICS).where(METRICS.c.id == spec, *match))
         if row is None:
             raise no_such_metric(spec, 400)
         if (row["resource_id"], row["name"]) == (resource["id"], name):
@@ -227,8 +227,8 @@ async def sweep(service: Service) -> int:
             existing_ids |= {
                 row["id"] for row in await rows.filter_in(db, tables.series, "id", metric_ids)
             }
-        lost = [metric_id for metric_id in metric_ids if metric_id not in existing_ids]
-        if lost:
-            await service.measures.delete(lost)
-            removed += len(lost)
+        orphaned = [metric_id for metric_id in metric_ids if metric_id not in existing_ids]
+        if orphaned:
+            await service.measures.delete(orphaned)
+            removed += len(orphaned)
     return removed

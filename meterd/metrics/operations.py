@@ -70,20 +70,20 @@ def lists_of(text: str) -> list[Any]:
     top: list[Any] = []
     open_lists, at, end = [top], 0, len(text.rstrip())
     while at < end:
-        word = WORD.match(text, at)
-        if word is None:
+        token = WORD.match(text, at)
+        if token is None:
             raise unparsable(f"Unexpected character (at char {at})")
-        if word[1] == "(":
+        if token[1] == "(":
             inner: list[Any] = []
             open_lists[-1].append(inner)
             open_lists.append(inner)
-        elif word[1] == ")":
+        elif token[1] == ")":
             open_lists.pop()
         else:
-            open_lists[-1].append(next(group for group in word.groups()[1:] if group is not None))
+            open_lists[-1].append(next(group for group in token.groups()[1:] if group is not None))
         if not open_lists or len(open_lists) > DEPTH_MAX + 2:
             raise unparsable(f"Unexpected parenthesis (at char {at})")
-        at = word.end()
+        at = token.end()
     if len(open_lists) > 1 or len(top) != 1 or not isinstance(top[0], list):
         raise unparsable(f"Expected ')', found end of text (at char {end})")
     tree: list[Any] = top[0]
@@ -134,26 +134,26 @@ class Reader:
         name, *rest = node
         if name == "metric":
             return [name, *self._metrics(rest, path)]
-        wrong = invalid_value(f"'{str(name)[:80]}' operation invalid", path)
+        invalid_operation = invalid_value(f"'{str(name)[:80]}' operation invalid", path)
         if not isinstance(name, str):
-            raise wrong
+            raise invalid_operation
         counts = {"aggregate": 2, "rolling": 3, "resample": 3, "clip": (2, 3)}
         arity = counts.get(name, 2 if name in BINARY else 1 if name in UNARY else None)
         if arity is None or len(rest) not in (arity if isinstance(arity, tuple) else (arity,)):
-            raise wrong
+            raise invalid_operation
         if name not in counts or name == "clip":
             return [name, *(self._inner(operand, path, depth) for operand in rest)]
         method, *arguments, inner = rest
         if not isinstance(method, str) or method not in ACROSS:
-            raise wrong
+            raise invalid_operation
         try:
-            read = [
+            parsed_arguments = [
                 (span if name == "resample" else integer(1, WINDOW_MAX))(argument, ())
                 for argument in arguments
             ]
         except InputFault:
-            raise wrong from None
-        return [name, method, *read, self._inner(inner, path, depth)]
+            raise invalid_operation from None
+        return [name, method, *parsed_arguments, self._inner(inner, path, depth)]
 
     def _metrics(self, rest: list[Any], path: Path) -> list[Any]:
         pairs = rest if isinstance(rest[0], list) else [rest]

@@ -44,8 +44,8 @@ class Key(NamedTuple):
         """Return the condition for rows that sort after this value."""
         if value is None:
             return sa.false() if self.nulls_last else self.column.is_not(None)
-        behind = self.column < value if self.descending else self.column > value
-        return sa.or_(behind, self.column.is_(None)) if self.nulls_last else behind
+        beyond = self.column < value if self.descending else self.column > value
+        return sa.or_(beyond, self.column.is_(None)) if self.nulls_last else beyond
 
     def same(self, value: Any) -> Column:
         """Return the condition for rows that have this value."""
@@ -98,14 +98,14 @@ def keys_of(
 
 def after_marker(keys: Sequence[Key], marker: Sequence[Any]) -> Column:
     """Return the condition for rows that sort after the marker's values."""
-    ways = [
+    alternatives = [
         sa.and_(
             *(k.same(v) for k, v in zip(keys[:at], marker, strict=False)),
             keys[at].after(marker[at]),
         )
         for at in range(len(keys))
     ]
-    return sa.or_(*ways)
+    return sa.or_(*alternatives)
 
 
 def next_link(

@@ -105,14 +105,14 @@ def metric_of(metric: Row, policy: Row, method: str, granularity: int | None) ->
 async def metric_measures(service: Service, call: ApiRequest, metric: Row, policy: Row) -> bytes:
     """Return one metric's measures as JSON."""
     resample = arguments.resampling(call)
-    about = parse_measures_query(service, call)
+    options = parse_measures_query(service, call)
     # Validated but ignored, because written measures are always readable.
     arguments.flag(call, "refresh")
     method = call.query.get("aggregation") or "mean"
     request = {
-        "metric": metric_of(metric, policy, method, about.granularity),
-        "start": about.start,
-        "stop": about.stop,
+        "metric": metric_of(metric, policy, method, options.granularity),
+        "start": options.start,
+        "stop": options.stop,
         "resample": resample,
     }
     encoded: bytes = await service.measures.calculate(CALCULATE, request)
@@ -126,30 +126,30 @@ def incompatible_metrics(reason: str, keys: Sequence[Any]) -> MetricFault:
 
 
 def job_of(
-    referred: Sequence[ReferencedMetric], operations: Any, about: MeasuresQuery
+    referenced: Sequence[ReferencedMetric], operations: Any, options: MeasuresQuery
 ) -> dict[str, Any]:
     """Build a daemon job for the requested granularity, or for all common ones.
 
     Raises:
         Fault: 400 if the granularities do not match, or 404 for an unknown aggregation method.
     """
-    steps = [spans(reference.policy, None) for reference in referred]
-    if about.granularity is None:
+    steps = [spans(reference.policy, None) for reference in referenced]
+    if options.granularity is None:
         common = [step for step in steps[0] if all(step in others for others in steps)]
         if not common:
             raise incompatible_metrics(
                 "No granularity match",
-                [[reference.name, reference.method] for reference in referred],
+                [[reference.name, reference.method] for reference in referenced],
             )
     else:
-        common = [about.granularity]
-    for reference in referred:
+        common = [options.granularity]
+    for reference in referenced:
         if reference.method not in reference.policy["aggregation_methods"]:
             detail = [[reference.metric["id"], reference.method]]
             raise MetricFault(404, {"cause": "Metrics with unknown aggregation", "detail": detail})
     missing = [
         [reference.name, reference.method, seconds_of(common[0])]
-        for reference, metric_spans in zip(referred, steps, strict=True)
+        for reference, metric_spans in zip(referenced, steps, strict=True)
         if common[0] not in metric_spans
     ]
     if missing:
@@ -162,13 +162,13 @@ def job_of(
                 "key": list(reference.key),
                 "spans": {step: metric_spans[step] for step in common},
             }
-            for reference, metric_spans in zip(referred, steps, strict=True)
+            for reference, metric_spans in zip(referenced, steps, strict=True)
         ],
         "operations": operations,
-        "start": about.start,
-        "stop": about.stop,
-        "overlap": 100.0 if about.overlap is None else about.overlap,
-        "fill": about.fill,
+        "start": options.start,
+        "stop": options.stop,
+        "overlap": 100.0 if options.overlap is None else options.overlap,
+        "fill": options.fill,
     }
 
 

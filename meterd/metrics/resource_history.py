@@ -22,20 +22,20 @@ class GroupInterval(NamedTuple):
     stop: int | None
 
 
-def condition(about: MeasuresQuery) -> sa.ColumnElement[bool]:
+def condition(options: MeasuresQuery) -> sa.ColumnElement[bool]:
     """Select the revisions that overlap a query's range, or all if it is unbounded."""
-    if about.start is None or about.stop is None:
+    if options.start is None or options.stop is None:
         return sa.true()
     end = RESOURCES.c.revision_end_us
-    lasted = sa.or_(end.is_(None), end >= about.start // 1000)
-    return sa.and_(RESOURCES.c.revision_start_us < about.stop // 1000, lasted)
+    still_current = sa.or_(end.is_(None), end >= options.start // 1000)
+    return sa.and_(RESOURCES.c.revision_start_us < options.stop // 1000, still_current)
 
 
 def grouped(
     revision_rows: Sequence[Row],
     revision_views: Sequence[Row],
     names: Sequence[str],
-    about: MeasuresQuery,
+    options: MeasuresQuery,
 ) -> list[tuple[dict[str, Any], list[GroupInterval]]]:
     """Group the resources' intervals by the values of the named attributes.
 
@@ -51,10 +51,10 @@ def grouped(
     for at in order:
         row = revision_rows[at]
         group = {name: revision_views[at][name] for name in names}
-        start = about.start
+        start = options.start
         if row["id"] == last:
-            start = max(row["revision_start_us"] * 1000, about.start or 0)
-        last, stop = row["id"], about.stop
+            start = max(row["revision_start_us"] * 1000, options.start or 0)
+        last, stop = row["id"], options.stop
         if row["revision_end_us"] is not None:
             stop = min(row["revision_end_us"] * 1000, stop or row["revision_end_us"] * 1000)
         _, intervals = groups.setdefault(repr(group), (group, []))

@@ -56,13 +56,13 @@ def filter_of(call: ApiRequest) -> Any:
     return filter_parser.tree_of(line) if line else None
 
 
-def allow_project(call: ApiRequest, project_id: str | None, kind: Row) -> None:
+def allow_project(call: ApiRequest, project_id: str | None, resource_type: Row) -> None:
     """Raise Fault 403 if the caller may not create a resource in the project.
 
     A resource without a project counts as belonging to the caller's.
     """
     owner = project_id or call.identity.project_id or None
-    call.allow("create resource", {"project_id": owner, "resource_type": kind["name"]})
+    call.allow("create resource", {"project_id": owner, "resource_type": resource_type["name"]})
 
 
 class Resources:
@@ -91,9 +91,9 @@ class Resources:
 
     async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the type and the resource in the path, after checking policy."""
-        kind, resource_row = await resources.addressed(db, call)
+        resource_type, resource_row = await resources.addressed(db, call)
         call.allow(None, resources.policy_target(resource_row))
-        return kind, resource_row
+        return resource_type, resource_row
 
     async def _listed(
         self, call: ApiRequest, tree: Any, *, history_of: str | None = None
@@ -103,18 +103,18 @@ class Resources:
         details, page = flag(call, "details"), page_of(call, *resources.SORTS)
         only = [value for name, value in call.query.fields if name == "attrs"]
         async with self._service.searches.read(self._database) as db:
-            kind = await require_type(db, call.variables["type"])
+            resource_type = await require_type(db, call.variables["type"])
             project = RESOURCES.c.project_id == call.identity.project_id
             is_visible = visible(call, call.rule, RESOURCES, project)
             if history_of is not None:
                 is_visible &= RESOURCES.c.id == history_of
-            field_of = resources.fields_of(kind, creator_of(call.identity), self._now_ns())
-            condition = sa.and_(is_visible, resources.of_type(kind))
+            field_of = resources.fields_of(resource_type, creator_of(call.identity), self._now_ns())
+            condition = sa.and_(is_visible, resources.of_type(resource_type))
             if tree is not None:
                 condition = sa.and_(condition, Search(field_of).condition(tree))
             resource_rows = await resources.listed(db, field_of, condition, page, history=history)
             body = await resources.render_resources(
-                db, kind, resource_rows, details=details, only=only
+                db, resource_type, resource_rows, details=details, only=only
             )
         link = next_link(
             call, page, resource_rows, lambda row: resources.marker_of(row, history=history)
@@ -138,35 +138,35 @@ class Resources:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a resource."""
         async with self._database.read() as db:
-            kind = await require_type(db, call.variables["type"])
+            resource_type = await require_type(db, call.variables["type"])
         id_check = id_by(creator_of(call.identity))
-        values = resources.body_check(kind, self._now_ns(), id_check)(body_of(call))
-        allow_project(call, values.get("project_id"), kind)
+        values = resources.body_check(resource_type, self._now_ns(), id_check)(body_of(call))
+        allow_project(call, values.get("project_id"), resource_type)
         async with self._database.write() as db:
             await quota.check(db, call)
-            kind = await require_type(db, kind["name"])
+            resource_type = await require_type(db, resource_type["name"])
             row = await resources.create(
-                self._service, db, kind, creator_columns(call.identity), values
+                self._service, db, resource_type, creator_columns(call.identity), values
             )
-            (body,) = await resources.render_resources(db, kind, [row])
-        where = ("Location", call.url("v1", "resource", kind["name"], row["id"]))
-        return ApiResponse(body, headers=(where, *headers_of(row)))
+            (body,) = await resources.render_resources(db, resource_type, [row])
+        location = ("Location", call.url("v1", "resource", resource_type["name"], row["id"]))
+        return ApiResponse(body, headers=(location, *headers_of(row)))
 
     async def show(self, call: ApiRequest) -> ApiResponse:
         """Return a resource with its metrics."""
         async with self._database.read() as db:
-            kind, row = await self._load_addressed(db, call)
+            resource_type, row = await self._load_addressed(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
-            (body,) = await resources.render_resources(db, kind, [row])
+            (body,) = await resources.render_resources(db, resource_type, [row])
         return ApiResponse(body, headers=headers_of(row))
 
     async def update(self, call: ApiRequest) -> ApiResponse:
         """Update a resource, keeping the previous revision in its history."""
         async with self._database.read() as db:
-            kind, _ = await self._load_addressed(db, call)
-        changes = resources.body_check(kind, self._now_ns())(body_of(call))
+            resource_type, _ = await self._load_addressed(db, call)
+        changes = resources.body_check(resource_type, self._now_ns())(body_of(call))
         async with self._database.write() as db:
-            kind, row = await self._load_addressed(db, call)
+            resource_type, row = await self._load_addressed(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
             await quota.check(db, call)
             is_moved = changes.get("project_id", row["project_id"]) != row["project_id"]
@@ -175,9 +175,9 @@ class Resources:
                     409, "The owner of a resource managed by the metering service cannot be changed"
                 )
             if changes.get("project_id") not in {None, row["project_id"]}:
-                allow_project(call, changes["project_id"], kind)
+                allow_project(call, changes["project_id"], resource_type)
             row = await resources.change(self._service, db, row, changes)
-            (body,) = await resources.render_resources(db, kind, [row])
+            (body,) = await resources.render_resources(db, resource_type, [row])
         return ApiResponse(body, headers=headers_of(row))
 
     async def delete(self, call: ApiRequest) -> None:
@@ -197,22 +197,22 @@ class Resources:
             )
         count = 0
         async with self._database.read() as db:
-            kind = await require_type(db, call.variables["type"])
+            resource_type = await require_type(db, call.variables["type"])
         project = RESOURCES.c.project_id == call.identity.project_id
         is_visible = visible(call, call.rule, RESOURCES, project)
-        field_of = resources.fields_of(kind, creator_of(call.identity), self._now_ns())
+        field_of = resources.fields_of(resource_type, creator_of(call.identity), self._now_ns())
         filters = (
             is_visible,
             resources.CURRENT,
-            resources.of_type(kind),
+            resources.of_type(resource_type),
             Search(field_of).condition(tree),
         )
-        fitting = sa.select(RESOURCES.c.id).where(*filters)
+        matching = sa.select(RESOURCES.c.id).where(*filters)
         # Scan without holding the write lock. Each batch is rechecked before deletion.
         async with self._service.searches.read(self._database) as db:
-            names = list((await db.execute(fitting)).scalars())
+            names = list((await db.execute(matching)).scalars())
         for at in range(0, len(names), DELETE_BATCH_SIZE):
-            batch_query = fitting.where(RESOURCES.c.id.in_(names[at : at + DELETE_BATCH_SIZE]))
+            batch_query = matching.where(RESOURCES.c.id.in_(names[at : at + DELETE_BATCH_SIZE]))
             async with self._database.write() as db:
                 batch_ids = list((await db.execute(batch_query)).scalars())
                 removed = await resources.delete(db, batch_ids)

@@ -88,16 +88,16 @@ def patched(row: Row, changes: list[dict[str, Any]], now_ns: int) -> tuple[dict[
             raise InputFault("required key not provided", (number, "value"))
         check_name(name)
         spec = change["value"]
-        plain = {key: value for key, value in spec.items() if key != "options"}
+        stored_spec = {key: value for key, value in spec.items() if key != "options"}
         before = row["attributes"].get(name)
         if before is not None and before["type"] != spec["type"]:
             message = (
                 f"Type update is not available yet. Changing {before['type']} to {spec['type']}"
             )
             raise MetricFault(400, f"{message} for attribute {name} of resource {row['name']}")
-        if plain != before:
+        if stored_spec != before:
             fills[name] = fill_of(name, spec, now_ns)
-        specs[name] = plain
+        specs[name] = stored_spec
     if len(specs) > ATTRIBUTES_MAX:
         raise MetricFault(400, f"A resource type can have at most {ATTRIBUTES_MAX} attributes")
     return specs, fills
@@ -159,8 +159,8 @@ class ResourceTypes:
             if await rows.count(db, TYPES, TYPES.c.name == row["name"]):
                 raise MetricFault(409, f"Resource type {row['name']} already exists")
             await rows.insert(db, TYPES, row)
-        where = (("Location", call.url("v1", "resource_type", row["name"])),)
-        return ApiResponse(render_resource_type(row), headers=where)
+        headers = (("Location", call.url("v1", "resource_type", row["name"])),)
+        return ApiResponse(render_resource_type(row), headers=headers)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one resource type."""
@@ -181,19 +181,19 @@ class ResourceTypes:
         changes = CHANGES(body_of(call, PATCH_TYPE), ())
         if name == GENERIC:
             raise MetricFault(400, "Resource type generic cannot have custom attributes")
-        begun_us = self._service.now_us()
-        _, fills = patched(row, changes, begun_us * 1000)
+        started_us = self._service.now_us()
+        _, fills = patched(row, changes, started_us * 1000)
         after: tuple[str, int] | None = ("", 0)
         while fills and after is not None:
             async with self._database.write() as db:
                 after = await self._fill(db, row, fills, after=after)
         async with self._database.write() as db:
-            now = await require_type(db, name)
-            if now != row:
+            current = await require_type(db, name)
+            if current != row:
                 raise MetricFault(409, f"Resource type {name} was modified concurrently: try again")
-            specs, _ = patched(now, changes, begun_us * 1000)
+            specs, _ = patched(current, changes, started_us * 1000)
             if fills:
-                await self._fill(db, row, fills, since_us=begun_us)
+                await self._fill(db, row, fills, since_us=started_us)
             await rows.update_where(db, TYPES, {"attributes": specs}, TYPES.c.name == name)
         return render_resource_type(row | {"attributes": specs})
 

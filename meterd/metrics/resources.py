@@ -92,8 +92,8 @@ def of_type(kind: Row) -> sa.ColumnElement[bool]:
 
 async def current(db: Connection, kind: Row, resource_id: str) -> Row | None:
     """Return a resource's current revision, or None."""
-    same = (RESOURCES.c.id == resource_id, CURRENT, of_type(kind))
-    return await rows.fetch_one(db, sa.select(RESOURCES).where(*same))
+    match = (RESOURCES.c.id == resource_id, CURRENT, of_type(kind))
+    return await rows.fetch_one(db, sa.select(RESOURCES).where(*match))
 
 
 async def by_ids(db: Connection, resource_ids: Sequence[str]) -> list[Row]:
@@ -151,18 +151,18 @@ async def listed(
     conditions = [condition] if history else [condition, CURRENT]
     if page.marker is not None:
         name, _, revision = page.marker.partition("@")
-        same = [
+        match = [
             condition,
             RESOURCES.c.id == name,
         ]  # Apply the condition here too, or the marker could reveal hidden resources.
         if history and revision != "-1":
             if not revision.isascii() or not revision.isdigit() or len(revision) > 15:
                 raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
-            same.append(RESOURCES.c.revision == int(revision))
+            match.append(RESOURCES.c.revision == int(revision))
         else:
-            same.append(CURRENT)
+            match.append(CURRENT)
         values = sa.select(*(key.column.label(f"k{at}") for at, key in enumerate(keys)))
-        marker = (await db.execute(values.where(*same))).first()
+        marker = (await db.execute(values.where(*match))).first()
         if marker is None:
             raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
         conditions.append(paging.after_marker(keys, marker))
@@ -236,11 +236,11 @@ def body_check(kind: Row, now_ns: int, id_check: Check | None = None) -> Callabl
     With `id_check`, the body creates a resource and must have all required attributes.
     """
     specs: Mapping[str, Spec] = kind["attributes"]
-    moment = attributes.instant(now_ns)
+    timestamp = attributes.instant(now_ns)
     validators: dict[str, Check] = {
         **{name: attributes.check_of(spec, now_ns) for name, spec in specs.items()},
-        "started_at": moment,
-        "ended_at": optional(moment),
+        "started_at": timestamp,
+        "ended_at": optional(timestamp),
         "user_id": optional(text()),
         "project_id": optional(text()),
         "metrics": metrics.BY_NAME,
@@ -307,14 +307,14 @@ async def change(service: Service, db: Connection, row: Row, changes: Row) -> Ro
     if changed != row:
         check_times(changed)
         now_us = max(service.now_us(), row["revision_start_us"] + 1)
-        same = (RESOURCES.c.id == row["id"], RESOURCES.c.revision == row["revision"])
-        await rows.update_where(db, RESOURCES, {"revision_end_us": now_us}, *same)
+        match = (RESOURCES.c.id == row["id"], RESOURCES.c.revision == row["revision"])
+        await rows.update_where(db, RESOURCES, {"revision_end_us": now_us}, *match)
         changed |= {"revision": row["revision"] + 1, "revision_start_us": now_us}
         await rows.insert(db, RESOURCES, changed)
     if "metrics" in changes:
-        free = {"resource_id": None}
+        detached = {"resource_id": None}
         table = tables.metric
-        await rows.update_where(db, table, free, table.c.resource_id == row["id"])
+        await rows.update_where(db, table, detached, table.c.resource_id == row["id"])
         await metrics.attach(service, db, changed, changes["metrics"])
     return changed
 
@@ -327,9 +327,9 @@ async def archive_under_new_id(service: Service, db: Connection, row: Row) -> No
     if row["ended_us"] is None:
         ended_us = max(service.now_us(), row["started_us"])
         await change(service, db, row, {"ended_us": ended_us, "attributes": {}})
-    past_id = service.new_id()
+    archive_id = service.new_id()
     for table, column in ((tables.metric, "resource_id"), (RESOURCES, "id")):
-        await rows.update_where(db, table, {column: past_id}, table.c[column] == row["id"])
+        await rows.update_where(db, table, {column: archive_id}, table.c[column] == row["id"])
 
 
 async def delete(db: Connection, resource_ids: Sequence[str]) -> list[str]:

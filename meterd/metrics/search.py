@@ -122,8 +122,8 @@ class Search:
         if not isinstance(inner, dict):
             raise invalid_value("expected a dictionary", at)
         if len(inner) != 1:
-            edge = "at least 1" if not inner else "at most 1"
-            raise invalid_value(f"length of value must be {edge}", at)
+            bound = "at least 1" if not inner else "at most 1"
+            raise invalid_value(f"length of value must be {bound}", at)
         ((name, value),) = inner.items()
         at = (*at, name)
         if operator == "like" and name == "id":

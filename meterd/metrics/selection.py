@@ -84,8 +84,8 @@ async def search_resources(
         ]
         if during is not None:
             # Metrics move with their resource, so a former owner must no longer see them.
-            still = sa.select(RESOURCES.c.id).where(is_visible, resources.CURRENT).correlate(None)
-            conditions += [resource_history.condition(during), RESOURCES.c.id.in_(still)]
+            still_visible = sa.select(RESOURCES.c.id).where(is_visible, resources.CURRENT).correlate(None)
+            conditions += [resource_history.condition(during), RESOURCES.c.id.in_(still_visible)]
         page = Page(RESOURCES_MAX + 1, None, [*groups] or list(resources.SORTS))
         history = during is not None
         resource_rows = await resources.listed(

@@ -65,8 +65,8 @@ def _iso_ns(text: str) -> int | None:
         )
     except ValueError:
         raise ValueError("Unable to convert timestamps") from None
-    away_s = int(zone_h or 0) * 3600 + int(zone_min or 0) * 60
-    seconds = int(moment.timestamp()) - (-away_s if sign == "-" else away_s)
+    offset_s = int(zone_h or 0) * 3600 + int(zone_min or 0) * 60
+    seconds = int(moment.timestamp()) - (-offset_s if sign == "-" else offset_s)
     return seconds * SECOND_NS + int((fraction or "").ljust(9, "0"))
 
 

@@ -112,7 +112,7 @@ def text(most: int = 255, least: int = 0) -> Check:
             raise invalid_value(f"length of value must be at least {least}", path)
         if len(value) > most:
             raise invalid_value(f"length of value must be at most {most}", path)
-        if "\0" in value or any("\ud800" <= sign <= "\udfff" for sign in value):
+        if "\0" in value or any("\ud800" <= char <= "\udfff" for char in value):
             raise invalid_value("value contains an invalid character", path)
         return value
 
@@ -155,8 +155,8 @@ def integer(least: int, most: int = (1 << 31) - 1) -> Check:
         if number is None:
             raise invalid_value("expected int", path)
         if not least <= number <= most:
-            edge = f"at least {least}" if number < least else f"at most {most}"
-            raise invalid_value(f"value must be {edge}", path)
+            bound = f"at least {least}" if number < least else f"at most {most}"
+            raise invalid_value(f"value must be {bound}", path)
         return number
 
     return check

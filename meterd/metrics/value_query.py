@@ -34,8 +34,8 @@ def _node(node: Any, path: Path, count: list[int]) -> None:
     if not isinstance(node, dict):
         raise invalid_value("expected a dictionary", path)
     if len(node) != 1:
-        edge = "at most 1" if node else "at least 1"
-        raise invalid_value(f"length of value must be {edge}", path)
+        bound = "at most 1" if node else "at least 1"
+        raise invalid_value(f"length of value must be {bound}", path)
     ((operator, inner),) = node.items()
     at = (*path, operator)
     if operator in JOINS:

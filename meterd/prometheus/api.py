@@ -144,7 +144,7 @@ class Prometheus:
         return await self._run_query(call, params, arguments.span(params))
 
     async def _run_query(self, call: ApiRequest, params: Params, span: arguments.Span) -> Any:
-        sight, measures = self._tenant_scope(call), self._service.measures
+        scope, measures = self._tenant_scope(call), self._service.measures
         timeout_s = (
             min(QUERY_S, arguments.duration_ms("timeout", params["timeout"]) / 1000)
             if params.get("timeout")
@@ -159,7 +159,7 @@ class Prometheus:
         async with asyncio.timeout(timeout_s):
             selectors = await measures.calculate("prometheus.selectors", request)
             matches = [
-                await series.matching(self._database, sight, _matchers(selector))
+                await series.matching(self._database, scope, _matchers(selector))
                 for selector in selectors
             ]
             return await measures.calculate("prometheus.query", request | {"series": matches})
@@ -172,9 +172,9 @@ class Prometheus:
         """
         settings = file_in(self._service.choices).now()
         return {
-            series.name_of(meter): lasts_ms
+            series.name_of(meter): lookback_ms
             for part in (settings.servers, settings.levels)
-            if (lasts_ms := part.interval_s * 1000 + LATE_MS) > arguments.LOOKBACK_MS
+            if (lookback_ms := part.interval_s * 1000 + LATE_MS) > arguments.LOOKBACK_MS
             for meter in part.meters
         }
 
@@ -183,7 +183,7 @@ class Prometheus:
 
         If `start` or `end` is set, only series with a sample in that range are returned.
         """
-        sight, times = self._tenant_scope(call), arguments.times(dict(params))
+        scope, times = self._tenant_scope(call), arguments.times(dict(params))
         match_params = [value for name, value in params if name == "match[]"]
         if len(match_params) > MATCHES_MAX:
             raise QueryError(f"there are more than {MATCHES_MAX} match[] parameters", BAD_DATA)
@@ -197,7 +197,7 @@ class Prometheus:
         series_by_id: dict[str, Series] = {}
         async with asyncio.timeout(QUERY_S):
             for matchers in matcher_sets:
-                matches = await series.matching(self._database, sight, matchers)
+                matches = await series.matching(self._database, scope, matchers)
                 series_by_id |= {match.metric_id: match for match in matches}
             if not times:
                 return list(series_by_id.values())
@@ -277,31 +277,31 @@ class Prometheus:
         if not project:
             raise QueryError("writing series requires a project-scoped token", BAD_DATA)
         until_ms = self._service.now_us() // 1000 + AHEAD_MS
-        fit, wrong = list[tuple[str, ReceivedSeries]](), list[str]()
-        for sent in remote_write.decoded(call.raw):
-            if sent is None:
+        valid, problems = list[tuple[str, ReceivedSeries]](), list[str]()
+        for received in remote_write.decoded(call.raw):
+            if received is None:
                 await yield_to_others()
                 continue
-            accepted, problem = _valid_samples(sent, until_ms)
+            accepted, problem = _valid_samples(received, until_ms)
             if accepted.values:
-                fit.append((series.digest_of(accepted.labels), accepted))
+                valid.append((series.digest_of(accepted.labels), accepted))
             if problem:
-                wrong.append(problem)
-        labels_by_digest = {digest: sent.labels for digest, sent in fit}
+                problems.append(problem)
+        labels_by_digest = {digest: received.labels for digest, received in valid}
         metric_ids = await self._metrics(project, labels_by_digest)
         batch: dict[str, Incoming] = {}
-        async for digest, sent in in_turns(fit, SERIES_PER_BATCH):
+        async for digest, received in in_turns(valid, SERIES_PER_BATCH):
             metric_id = metric_ids.get(digest)
             if metric_id is None:
-                wrong.append(f"a project can have at most {series.SERIES_MAX} series")
+                problems.append(f"a project can have at most {series.SERIES_MAX} series")
                 continue
             incoming = batch.setdefault(metric_id, Incoming([], [], series.RETENTION_S))
-            incoming.timestamps.extend(time * MS_NS for time in sent.times_ms)
-            incoming.values.extend(sent.values)
+            incoming.timestamps.extend(time * MS_NS for time in received.times_ms)
+            incoming.values.extend(received.values)
         if batch:
             await self._service.measures.write(batch)
-        if wrong:
-            raise QueryError(f"{len(wrong)} series were not fully stored: {wrong[0]}", BAD_DATA)
+        if problems:
+            raise QueryError(f"{len(problems)} series were not fully stored: {problems[0]}", BAD_DATA)
 
     async def store_scrape(self, call: ApiRequest) -> None:
         """Store the metrics scraped from a node's processes, for administrators to query."""
@@ -314,10 +314,10 @@ class Prometheus:
             raise QueryError("the request body could not be parsed", BAD_DATA) from None
         if len(scrape.series) > SERIES_MAX:
             raise QueryError(f"a node can have at most {SERIES_MAX} series", BAD_DATA)
-        told_of = [
+        labelled_values = [
             (series.validate_labels(sample.labels), sample.value) for sample in scrape.series
         ]
-        values = {series.digest_of(labels): (labels, value) for labels, value in told_of}
+        values = {series.digest_of(labels): (labels, value) for labels, value in labelled_values}
         labels_by_digest = {digest: labels for digest, (labels, _) in values.items()}
         metrics = await self._metrics(call.identity.project_id, labels_by_digest)
         batch = {
@@ -347,23 +347,23 @@ class Prometheus:
         return {digest: entry.metric_id for digest, entry in entries.items() if entry is not None}
 
 
-def _valid_samples(sent: ReceivedSeries, until_ms: int) -> tuple[ReceivedSeries, str]:
+def _valid_samples(received: ReceivedSeries, until_ms: int) -> tuple[ReceivedSeries, str]:
     """Return the valid part of a series and an error message for the rest, if any."""
     try:
-        labels = series.validate_labels(sent.labels)
-        if sent.error:
-            raise QueryError(sent.error, BAD_DATA)
+        labels = series.validate_labels(received.labels)
+        if received.error:
+            raise QueryError(received.error, BAD_DATA)
     except QueryError as error:
         return ReceivedSeries({}, [], []), error.message
     samples = [
         (time, value)
-        for time, value in zip(sent.times_ms, sent.values, strict=True)
+        for time, value in zip(received.times_ms, received.values, strict=True)
         if 0 <= time <= until_ms
     ]
-    fit = ReceivedSeries(labels, [time for time, _ in samples], [value for _, value in samples])
-    if len(samples) < len(sent.values):
-        return fit, f"{labels[NAME]} has samples with timestamps in the future or before 1970"
-    return fit, ""
+    valid = ReceivedSeries(labels, [time for time, _ in samples], [value for _, value in samples])
+    if len(samples) < len(received.values):
+        return valid, f"{labels[NAME]} has samples with timestamps in the future or before 1970"
+    return valid, ""
 
 
 def _matchers(selector: Sequence[Sequence[str]]) -> list[Matcher]:

@@ -81,10 +81,10 @@ def duration_ms(name: str, text: str) -> int:
             int(count or 0) * unit for count, unit in zip(match.groups(), UNITS_MS, strict=True)
         )
     if not 1 <= milliseconds <= TIME_MS_MAX:
-        text_ = (
+        message = (
             "zero or negative query resolution step widths are not accepted. Try a positive integer"
         )
-        raise _invalid_parameter(name, text_)
+        raise _invalid_parameter(name, message)
     return round(milliseconds)
 
 

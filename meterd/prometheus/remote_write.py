@@ -194,15 +194,15 @@ def _request(message: bytes) -> Iterator[ReceivedSeries | None]:
             continue
         if not isinstance(value, bytes):
             raise _malformed("expected a series, found a number")
-        sent = yield from _series(value, count)
-        series, samples = series + 1, samples + len(sent.values)
+        received = yield from _series(value, count)
+        series, samples = series + 1, samples + len(received.values)
         if series > SERIES_MAX or samples > SAMPLES_MAX:
             raise _malformed(f"it has more than {SERIES_MAX} series or {SAMPLES_MAX} samples")
-        yield sent
+        yield received
 
 
 def _series(message: bytes, count: _Count) -> Generator[None, None, ReceivedSeries]:
-    sent, labels, wrong = ReceivedSeries({}, [], []), 0, ""
+    received, labels, problem = ReceivedSeries({}, [], []), 0, ""
     for part, inner in _fields(message, count):
         if count.is_time():
             yield None
@@ -212,12 +212,12 @@ def _series(message: bytes, count: _Count) -> Generator[None, None, ReceivedSeri
                 raise _malformed(f"a series has more than {LABELS_MAX} label fields")
             label = _message(inner, count)
             name = _text(label.get(1, b""))
-            wrong = f"duplicate label {name[:80]!r}" if name in sent.labels else wrong
-            sent.labels[name] = _text(label.get(2, b""))
+            problem = f"duplicate label {name[:80]!r}" if name in received.labels else problem
+            received.labels[name] = _text(label.get(2, b""))
         elif part == 2:
             time_ms, sample = _sample(inner, count)
-            sent.times_ms.append(time_ms)
-            sent.values.append(sample)
+            received.times_ms.append(time_ms)
+            received.values.append(sample)
         elif part == HISTOGRAMS:
-            wrong = "native histograms are not supported"
-    return sent._replace(error=wrong)
+            problem = "native histograms are not supported"
+    return received._replace(error=problem)

@@ -104,9 +104,9 @@ async def ids_of(
         : max(0, SERIES_MAX - series_count)
     ]
     old = [digest for digest, entry in entries.items() if entry.until_us <= now_us]
-    unsure = new + old
-    for at in range(0, len(unsure), BATCH_SIZE):
-        batch = {digest: labels_by_digest[digest] for digest in unsure[at : at + BATCH_SIZE]}
+    to_upsert = new + old
+    for at in range(0, len(to_upsert), BATCH_SIZE):
+        batch = {digest: labels_by_digest[digest] for digest in to_upsert[at : at + BATCH_SIZE]}
         entries |= await _upsert_series(service, project_id, batch)
     return entries
 
@@ -126,11 +126,11 @@ async def _upsert_series(
         await rows.insert_all(db, SERIES, new_rows)
         if names := [entry.metric_id for entry in existing.values() if entry.until_us <= now_us]:
             await rows.update_where(db, SERIES, {"seen_us": now_us}, SERIES.c.id.in_(names))
-    names_of = {digest: entry.metric_id for digest, entry in existing.items()}
-    names_of |= {row["digest"]: row["id"] for row in new_rows}
+    ids_by_digest = {digest: entry.metric_id for digest, entry in existing.items()}
+    ids_by_digest |= {row["digest"]: row["id"] for row in new_rows}
     return {
         digest: CachedSeries(name, now_us + LAST_SEEN_REFRESH_US)
-        for digest, name in names_of.items()
+        for digest, name in ids_by_digest.items()
     }
 
 
@@ -236,7 +236,7 @@ class TenantScope(NamedTuple):
 
 
 async def matching(
-    database: Database, sight: TenantScope, matchers: Sequence[Matcher]
+    database: Database, scope: TenantScope, matchers: Sequence[Matcher]
 ) -> list[Series]:
     """Return the visible series that match a selector, yielding between batches.
 
@@ -257,8 +257,8 @@ async def matching(
     # Store hashes, because this many label sets would burden the garbage collector.
     seen_hashes = set[int]()
     for source in (
-        _remote_write_source(sight, name, resource_labels),
-        _cloud_source(sight, name, resource_labels),
+        _remote_write_source(scope, name, resource_labels),
+        _cloud_source(scope, name, resource_labels),
     ):
         async with database.read() as db:
             ids = [row["id"] for row in await rows.fetch_all(db, source.ids.order_by(source.key))]
@@ -267,7 +267,7 @@ async def matching(
             async with database.read() as db:
                 batch_rows = await rows.fetch_all(db, batch_query.order_by(source.key))
             async for row in in_turns(batch_rows, max(1, 2 * BATCH_SIZE // (1 + len(matchers)))):
-                if row["project_id"] not in source.projects and not sight.all_projects:
+                if row["project_id"] not in source.projects and not scope.all_projects:
                     continue  # The row has moved to another project since the ID query.
                 candidate = source.read(row)
                 label_hash = hash(tuple(candidate.labels.items()))
@@ -284,8 +284,8 @@ async def matching(
     return matches
 
 
-def _remote_write_source(sight: TenantScope, name: str | None, resource_labels: Labels) -> Source:
-    visible_projects = {sight.project_id} | ({SERVICE.project_id} if sight.all_projects else set())
+def _remote_write_source(scope: TenantScope, name: str | None, resource_labels: Labels) -> Source:
+    visible_projects = {scope.project_id} | ({SERVICE.project_id} if scope.all_projects else set())
     ids = sa.select(SERIES.c.id).where(SERIES.c.project_id.in_(visible_projects))
     if name is not None:
         ids = ids.where(SERIES.c.name == name)
@@ -299,24 +299,24 @@ def _remote_write_source(sight: TenantScope, name: str | None, resource_labels: 
     )
 
 
-def _cloud_source(sight: TenantScope, name: str | None, resource_labels: Labels) -> Source:
-    now = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(None)
+def _cloud_source(scope: TenantScope, name: str | None, resource_labels: Labels) -> Source:
+    current_revision = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(None)
     columns: list[sa.ColumnElement[Any]] = [METRICS.c.id, METRICS.c.name, METRICS.c.unit]
     columns.append(RESOURCES.c.id.label("row_id"))
     columns += [
         RESOURCES.c[column_name]
         for column_name in ("project_id", "user_id", "original_resource_id", "attributes")
     ]
-    row_query = sa.select(*columns).join(RESOURCES, now)
-    ids = sa.select(METRICS.c.id).join(RESOURCES, now).where(METRICS.c.name.is_not(None))
-    if not sight.all_projects:
-        ids = ids.where(RESOURCES.c.project_id == sight.project_id)
+    row_query = sa.select(*columns).join(RESOURCES, current_revision)
+    ids = sa.select(METRICS.c.id).join(RESOURCES, current_revision).where(METRICS.c.name.is_not(None))
+    if not scope.all_projects:
+        ids = ids.where(RESOURCES.c.project_id == scope.project_id)
     if name is not None:
-        is_ours = name.startswith(CLOUD_PREFIX) and METRIC.fullmatch(name)
+        is_cloud_metric = name.startswith(CLOUD_PREFIX) and METRIC.fullmatch(name)
         # Characters that Prometheus forbids in names appear as `_`, which LIKE treats as any
         # character.
-        same = METRICS.c.name.like(name.removeprefix(CLOUD_PREFIX))
-        ids = ids.where(same if is_ours else sa.false())
+        name_match = METRICS.c.name.like(name.removeprefix(CLOUD_PREFIX))
+        ids = ids.where(name_match if is_cloud_metric else sa.false())
     resource = RESOURCES.c.original_resource_id
     if "resource" in resource_labels:
         ids = ids.where(resource == resource_labels["resource"])
@@ -325,7 +325,7 @@ def _cloud_source(sight: TenantScope, name: str | None, resource_labels: Labels)
         ids = ids.where(
             (resource == resource_labels["instance"]) | (server == resource_labels["instance"])
         )
-    return Source(ids, row_query, METRICS.c.id, _cloud_series, {sight.project_id})
+    return Source(ids, row_query, METRICS.c.id, _cloud_series, {scope.project_id})
 
 
 def name_of(meter: str) -> str:

@@ -90,19 +90,19 @@ SIMPLE: Mapping[str, Callable[[Floats, Flags], Floats]] = {
 }
 
 
-def _quantiles(values: Floats, present: Flags, share: Floats) -> Floats:
+def _quantiles(values: Floats, present: Flags, phi: Floats) -> Floats:
     """Return the quantile at each step by linear interpolation. NaN sorts first."""
     order = np.lexsort((values, ~np.isnan(values), ~present), axis=0)
     ordered = np.take_along_axis(values, order, 0)
     last = np.maximum(present.sum(0) - 1, 0)
-    rank = np.clip(np.nan_to_num(share), 0, 1) * last
+    rank = np.clip(np.nan_to_num(phi), 0, 1) * last
     lower = np.floor(rank).astype(np.int64)
     upper = np.minimum(lower + 1, last)
     low, high = (np.take_along_axis(ordered, at[None, :], 0)[0] for at in (lower, upper))
     weight = rank - lower
     result = low * (1 - weight) + high * weight
-    result = np.where(share < 0, -np.inf, np.where(share > 1, np.inf, result))
-    return np.where(np.isnan(share), np.nan, result)
+    result = np.where(phi < 0, -np.inf, np.where(phi > 1, np.inf, result))
+    return np.where(np.isnan(phi), np.nan, result)
 
 
 def _first(rows: Sequence[Row], count: Floats, *, largest: bool) -> list[Row]:
@@ -127,16 +127,16 @@ def _values(labels: Labels, rows: Sequence[Row], name: str) -> list[Row]:
     """Count the occurrences of each distinct value at each step."""
     values, present = _stacked(rows)
     steps = present.shape[1]
-    different, number = np.unique(values[present], return_inverse=True)
-    if len(different) > GROUPS_MAX or len(different) * steps > CELLS_MAX:
+    distinct, number = np.unique(values[present], return_inverse=True)
+    if len(distinct) > GROUPS_MAX or len(distinct) * steps > CELLS_MAX:
         raise QueryError(
             f"count_values would produce more than {GROUPS_MAX} series, or too many points"
         )
-    places = number * steps + np.nonzero(present)[1]
-    counts = np.bincount(places, minlength=len(different) * steps).reshape(-1, steps)
+    cell_indexes = number * steps + np.nonzero(present)[1]
+    counts = np.bincount(cell_indexes, minlength=len(distinct) * steps).reshape(-1, steps)
     return [
         Row({**labels, name: number_text(value)}, count.astype(np.float64), count > 0)
-        for value, count in zip(different.tolist(), counts, strict=True)
+        for value, count in zip(distinct.tolist(), counts, strict=True)
     ]
 
 

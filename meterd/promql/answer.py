@@ -53,12 +53,12 @@ class QueryRequest(msgspec.Struct, frozen=True):
 def _selector_ranges(query_request: QueryRequest, root: Any) -> dict[Selector, tuple[int, int]]:
     """Return each distinct selector with the time range of the samples it needs."""
     ranges: dict[Selector, tuple[int, int]] = {}
-    need: SelectorRange
-    for need in queries.selector_ranges(
+    selector_range: SelectorRange
+    for selector_range in queries.selector_ranges(
         root, query_request.start_ms, query_request.end_ms, query_request.lookback_ms
     ):
-        first, last = ranges.get(need.selector, (need.first_ms, need.last_ms))
-        ranges[need.selector] = (min(first, need.first_ms), max(last, need.last_ms))
+        first, last = ranges.get(selector_range.selector, (selector_range.first_ms, selector_range.last_ms))
+        ranges[selector_range.selector] = (min(first, selector_range.first_ms), max(last, selector_range.last_ms))
     return ranges
 
 
@@ -85,8 +85,8 @@ async def evaluate(points: Points, request: Any) -> dict[str, Any]:
     query_request = msgspec.convert(request, QueryRequest)
     root = queries.parse_query(query_request.query)
     times = _times(query_request)
-    needs = _selector_ranges(query_request, root)
-    if len(needs) != len(query_request.series):
+    ranges = _selector_ranges(query_request, root)
+    if len(ranges) != len(query_request.series):
         raise QueryError("series must be provided for each selector", "bad_data")
     loaded: dict[Selector, list[tuple[Labels, Samples]]] = {}
     count, query = (
@@ -98,8 +98,8 @@ async def evaluate(points: Points, request: Any) -> dict[str, Any]:
             query_request.longer_ms,
         ),
     )
-    for selector, series in zip(needs, query_request.series, strict=True):
-        first_ms, last_ms = needs[selector]
+    for selector, series in zip(ranges, query_request.series, strict=True):
+        first_ms, last_ms = ranges[selector]
         if series:
             first_ms -= (
                 max(query.lookback_of(labels) for _, labels in series) - query_request.lookback_ms
@@ -141,12 +141,12 @@ async def _read(
     series: Sequence[tuple[str, dict[str, str]]],
     first_ms: int,
     last_ms: int,
-    most: int,
+    samples_left: int,
 ) -> list[tuple[Labels, Samples]]:
     """Read the samples of the series from `first_ms` to `last_ms`, inclusive.
 
     Raises:
-        QueryError: There are more than `most` samples.
+        QueryError: There are more than `samples_left` samples.
     """
     loaded: list[tuple[Labels, Samples]] = []
     start_ns, stop_ns = max(first_ms * MS_NS, START_NS), min((last_ms + 1) * MS_NS, END_NS)
@@ -154,8 +154,8 @@ async def _read(
         batch = series[start : start + READ_SERIES]
         ids = [metric_id for metric_id, _ in batch]
         read = await points.read(ids, start_ns, stop_ns)
-        most -= sum(len(stored_series.timestamps) for stored_series in read.values())
-        if most < 0:
+        samples_left -= sum(len(stored_series.timestamps) for stored_series in read.values())
+        if samples_left < 0:
             raise QueryError(f"the query needs more than {SAMPLES_MAX} samples: narrow the query")
         for metric_id, labels in batch:
             if metric_id in read:

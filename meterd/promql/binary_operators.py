@@ -116,14 +116,14 @@ def apply_set_operator(
     if operation == "or":
         left_groups = _by_signature(left, matching)
         left_present = {key: _any(rows, steps) for key, rows in left_groups.items()}
-        nowhere = np.zeros(steps, np.bool_)
-        more = [
+        none_present = np.zeros(steps, np.bool_)
+        right_only = [
             row._replace(
-                present=row.present & ~left_present.get(matching.signature(row.labels), nowhere)
+                present=row.present & ~left_present.get(matching.signature(row.labels), none_present)
             )
             for row in right
         ]
-        return _result_rows([*left, *more])
+        return _result_rows([*left, *right_only])
     others = {key: _any(rows, steps) for key, rows in _by_signature(right, matching).items()}
     result = []
     for row in left:

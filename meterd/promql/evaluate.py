@@ -120,25 +120,25 @@ class Evaluation:
 
     def _shifted_times(self, node: Any, times: Times) -> Times:
         fixed = fixed_ms(node, self._query.start_ms, self._query.end_ms)
-        moved = times if fixed is None else np.full(len(times), fixed, np.int64)
-        return moved - milliseconds(node.offset)
+        shifted = times if fixed is None else np.full(len(times), fixed, np.int64)
+        return shifted - milliseconds(node.offset)
 
     async def _latest(self, node: Any, times: Times, *, when: bool = False) -> list[Row]:
         """Return the latest sample of each series within its lookback period.
 
         If `when` is true, return the sample's timestamp in seconds instead of its value.
         """
-        moved, result = self._shifted_times(node, times), []
+        shifted, result = self._shifted_times(node, times), []
         selected = self._samples.get(selector_of(node), ())
         self._count(len(selected) * len(times))
         for labels, samples in selected:
             await asyncio.sleep(0)
             if not len(samples.times):
                 continue
-            index = np.searchsorted(samples.times, moved, side="right") - 1
+            index = np.searchsorted(samples.times, shifted, side="right") - 1
             at = np.maximum(index, 0)
             values = samples.values[at]
-            fresh = samples.times[at] >= moved - self._query.lookback_of(labels)
+            fresh = samples.times[at] >= shifted - self._query.lookback_of(labels)
             present = (index >= 0) & fresh & (values.view(np.int64) != STALE_BITS)
             if present.any():
                 output = samples.times[at] / 1000 if when else values
@@ -182,20 +182,20 @@ class Evaluation:
     async def _binary(self, node: Any, times: Times) -> Value:
         operation = str(node.op)
         left, right = await self._value(node.lhs, times), await self._value(node.rhs, times)
-        how = _matching_of(node.modifier)
+        matching = _matching_of(node.modifier)
         if isinstance(left, list) and isinstance(right, list):
             if operation in binary_operators.SETS:
-                return binary_operators.apply_set_operator(operation, left, right, how)
-            return binary_operators.apply_to_vectors(operation, left, right, how)
+                return binary_operators.apply_set_operator(operation, left, right, matching)
+            return binary_operators.apply_to_vectors(operation, left, right, matching)
         assert not isinstance(left, str)
         assert not isinstance(right, str)
         if isinstance(left, list):
             return binary_operators.with_number(
-                operation, left, np.asarray(right), first=False, as_flag=how.as_flag
+                operation, left, np.asarray(right), first=False, as_flag=matching.as_flag
             )
         if isinstance(right, list):
             return binary_operators.with_number(
-                operation, right, left, first=True, as_flag=how.as_flag
+                operation, right, left, first=True, as_flag=matching.as_flag
             )
         return binary_operators.apply_to_scalars(operation, left, right)
 

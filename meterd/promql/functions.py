@@ -185,7 +185,7 @@ def ordered(rows: Sequence[Row], *, descending: bool) -> list[Row]:
     return sorted(rows, key=lambda row: (math.isnan(row.values[0]), sign * row.values[0]))
 
 
-def histogram_quantiles(share: Floats, rows: Sequence[Row]) -> list[Row]:
+def histogram_quantiles(phi: Floats, rows: Sequence[Row]) -> list[Row]:
     """Return a quantile of each histogram, whose buckets are series labelled `le`."""
     histograms: dict[tuple[tuple[str, str], ...], list[tuple[float, Row]]] = {}
     for row in rows:
@@ -197,15 +197,15 @@ def histogram_quantiles(share: Floats, rows: Sequence[Row]) -> list[Row]:
         histograms.setdefault(tuple(sorted(rest.items())), []).append((bound, row))
     with np.errstate(all="ignore"):
         quantiles = [
-            _quantile(without_name(dict(labels)), buckets, share)
+            _quantile(without_name(dict(labels)), buckets, phi)
             for labels, buckets in histograms.items()
         ]
     return merge_rows(quantiles, DUPLICATE_LABELS_ERROR)
 
 
-def _quantile(labels: Labels, buckets: list[tuple[float, Row]], share: Floats) -> Row:
+def _quantile(labels: Labels, buckets: list[tuple[float, Row]], phi: Floats) -> Row:
     bounds = sorted({bound for bound, _ in buckets})
-    present = np.zeros((len(bounds), len(share)), np.bool_)
+    present = np.zeros((len(bounds), len(phi)), np.bool_)
     counts = np.zeros(present.shape)
     for bound, row in buckets:  # Equal bounds ("1" and "1.0") form one bucket.
         index = bounds.index(bound)
@@ -213,26 +213,26 @@ def _quantile(labels: Labels, buckets: list[tuple[float, Row]], share: Floats) -
         present[index] |= row.present
     any_present = np.asarray(present.any(0))
     if math.isinf(bounds[-1]) and len(bounds) > 1:
-        values = _interpolated(np.array(bounds), counts, present, share)
+        values = _interpolated(np.array(bounds), counts, present, phi)
     else:
-        values = np.full(len(share), np.nan)
-    values = np.where(share < 0, -np.inf, np.where(share > 1, np.inf, values))
-    return Row(labels, np.where(np.isnan(share), np.nan, values), any_present)
+        values = np.full(len(phi), np.nan)
+    values = np.where(phi < 0, -np.inf, np.where(phi > 1, np.inf, values))
+    return Row(labels, np.where(np.isnan(phi), np.nan, values), any_present)
 
 
-def _interpolated(bounds: Floats, counts: Floats, present: Flags, share: Floats) -> Floats:
+def _interpolated(bounds: Floats, counts: Floats, present: Flags, phi: Floats) -> Floats:
     """Interpolate the quantile within its bucket at each step.
 
     Buckets that have no value at a step are ignored for that step.
     """
     counts = np.maximum.accumulate(np.where(present, counts, -np.inf), axis=0)
-    steps, last = np.arange(len(share)), len(bounds) - 1
+    steps, last = np.arange(len(phi)), len(bounds) - 1
     number = np.arange(len(bounds))[:, None]
     before = np.maximum.accumulate(np.where(present, number, -1), axis=0)
     # For each bucket, the nearest lower bucket that is present.
-    before = np.vstack((np.full(len(share), -1), before[:-1]))
+    before = np.vstack((np.full(len(phi), -1), before[:-1]))
     total = counts[last]
-    rank = share * total
+    rank = phi * total
     reached = present & (counts >= rank)
     reached[last] = True
     bucket = np.argmax(reached, axis=0)

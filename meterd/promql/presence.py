@@ -36,15 +36,15 @@ async def present(points: Points, request: Any) -> list[str]:
     return [name for name in query.metric_ids if name in present_ids]
 
 
-async def _with_points(points: Points, names: set[str], start_ns: int, stop_ns: int) -> set[str]:
+async def _with_points(points: Points, metric_ids: set[str], start_ns: int, stop_ns: int) -> set[str]:
     """Return the metrics with a point in the range.
 
     The search runs backwards in doubling intervals, because most metrics have a point in the first
     interval.
     """
-    left, width_ns = set(names), HOUR_NS
-    while left and stop_ns > start_ns:
+    remaining, width_ns = set(metric_ids), HOUR_NS
+    while remaining and stop_ns > start_ns:
         low_ns = max(start_ns, stop_ns - width_ns)
-        left -= (await points.read(left, low_ns, stop_ns)).keys()
+        remaining -= (await points.read(remaining, low_ns, stop_ns)).keys()
         stop_ns, width_ns = low_ns, 2 * width_ns
-    return names - left
+    return metric_ids - remaining

@@ -73,10 +73,10 @@ def parse_query(text: str) -> Any:
     """
     if len(text) > QUERY_CHARS_MAX:
         raise QueryError(f"a query can have at most {QUERY_CHARS_MAX} characters", "bad_data")
-    signs = TEXT.sub('""', text)  # Ignore parentheses and operators in strings and comments.
-    if _depth(signs) > DEPTH_MAX:
+    stripped = TEXT.sub('""', text)  # Ignore parentheses and operators in strings and comments.
+    if _depth(stripped) > DEPTH_MAX:
         raise QueryError(f"a query can have at most {DEPTH_MAX} levels of nesting", "bad_data")
-    if sum(1 for _ in OPERATOR.finditer(signs)) > SIGNS_MAX:
+    if sum(1 for _ in OPERATOR.finditer(stripped)) > SIGNS_MAX:
         raise QueryError(f"a query can have at most {SIGNS_MAX} operator symbols", "bad_data")
     try:
         root = parser.parse(text)
@@ -101,16 +101,16 @@ def _check(root: Any) -> None:
     for _ in range(LEVELS_MAX):
         for node in level:
             try:
-                is_far = any(abs(time_ms) > TIME_MS_MAX for time_ms in _spans(node))
+                is_out_of_range = any(abs(time_ms) > TIME_MS_MAX for time_ms in _spans(node))
             # Raised when converting the parser's numbers.
             except (ValueError, OverflowError):
-                is_far = True
+                is_out_of_range = True
             # The parser can report some out-of-range values only by panicking.
             except BaseException as error:
                 if type(error).__name__ != "PanicException":
                     raise
-                is_far = True
-            if is_far:
+                is_out_of_range = True
+            if is_out_of_range:
                 raise QueryError("a time or a duration is out of range", "bad_data")
         level = [child for node in level for child in children(node)]
         if not level:

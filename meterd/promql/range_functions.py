@@ -139,13 +139,13 @@ def _deviation(windows: Windows) -> Result:
     return np.sqrt(variance), present
 
 
-def quantile_of(ordered: Floats, share: float) -> float:
+def quantile_of(ordered: Floats, phi: float) -> float:
     """Return a quantile of sorted values, using linear interpolation."""
-    if not len(ordered) or np.isnan(share):
+    if not len(ordered) or np.isnan(phi):
         return float("nan")
-    if share < 0 or share > 1:
-        return float("-inf") if share < 0 else float("inf")
-    rank = share * (len(ordered) - 1)
+    if phi < 0 or phi > 1:
+        return float("-inf") if phi < 0 else float("inf")
+    rank = phi * (len(ordered) - 1)
     lower = int(rank)
     upper = min(lower + 1, len(ordered) - 1)
     weight = rank - lower
@@ -157,12 +157,12 @@ def sort_nan_first(values: Floats) -> Floats:
     return np.concatenate((values[np.isnan(values)], np.sort(values[~np.isnan(values)])))
 
 
-def _quantile(windows: Windows, share: Floats) -> Result:
+def _quantile(windows: Windows, phi: Floats) -> Result:
     present = windows.end > windows.start
     result = np.zeros(len(present))
     for step in np.flatnonzero(present):
         part = windows.samples.values[windows.start[step] : windows.end[step]]
-        result[step] = quantile_of(sort_nan_first(part), float(share[step]))
+        result[step] = quantile_of(sort_nan_first(part), float(phi[step]))
     return result, present
 
 
@@ -178,8 +178,8 @@ def _changed(windows: Windows, change: Flags) -> Result:
 
 def _changes(windows: Windows) -> Result:
     values = windows.samples.values
-    both_none = np.isnan(values[1:]) & np.isnan(values[:-1])
-    return _changed(windows, (values[1:] != values[:-1]) & ~both_none)
+    both_nan = np.isnan(values[1:]) & np.isnan(values[:-1])
+    return _changed(windows, (values[1:] != values[:-1]) & ~both_nan)
 
 
 def _resets(windows: Windows) -> Result:
@@ -197,21 +197,21 @@ def _extrapolated(windows: Windows, *, is_counter: bool, is_rate: bool) -> Resul
     last = np.where(present, windows.end - 1, 1)
     result = values[last] - values[first]
     if is_counter:
-        lost = np.where(values[1:] < values[:-1], values[:-1], 0.0)
+        reset_corrections = np.where(values[1:] < values[:-1], values[:-1], 0.0)
         # Summed per window: a running total would carry a huge or infinite reset into later ones.
         bounds = np.column_stack((first, last)).ravel()
-        result = result + np.add.reduceat(np.append(lost, 0.0), bounds)[::2]
+        result = result + np.add.reduceat(np.append(reset_corrections, 0.0), bounds)[::2]
     to_start = (times[first] - windows.since) / 1000
     to_end = (windows.until - times[last]) / 1000
     sampled = (times[last] - times[first]) / 1000
-    between = sampled / np.maximum(count - 1, 1)
+    mean_interval = sampled / np.maximum(count - 1, 1)
     if is_counter:  # A counter cannot have started below zero.
         to_zero = sampled * (values[first] / result)
         grows = (result > 0) & (values[first] >= 0) & (to_zero < to_start)
         to_start = np.where(grows, to_zero, to_start)
-    near = between * 1.1
-    extrapolated_s = sampled + np.where(to_start < near, to_start, between / 2)
-    extrapolated_s = extrapolated_s + np.where(to_end < near, to_end, between / 2)
+    threshold = mean_interval * 1.1
+    extrapolated_s = sampled + np.where(to_start < threshold, to_start, mean_interval / 2)
+    extrapolated_s = extrapolated_s + np.where(to_end < threshold, to_end, mean_interval / 2)
     factor = extrapolated_s / sampled
     if is_rate:
         factor = factor / ((windows.until - windows.since) / 1000)
@@ -293,12 +293,12 @@ def _smoothed(windows: Windows, level_factor: Floats, trend_factor: Floats) -> R
     result = np.zeros(len(present))
     for step in np.flatnonzero(present):
         values = windows.samples.values[windows.start[step] : windows.end[step]].tolist()
-        smooth, bend = float(level_factor[step]), float(trend_factor[step])
+        alpha, beta = float(level_factor[step]), float(trend_factor[step])
         before, level, trend = 0.0, values[0], values[1] - values[0]
         for number, value in enumerate(values[1:]):
             if number:
-                trend = bend * (level - before) + (1 - bend) * trend
-            before, level = level, smooth * value + (1 - smooth) * (level + trend)
+                trend = beta * (level - before) + (1 - beta) * trend
+            before, level = level, alpha * value + (1 - alpha) * (level + trend)
         result[step] = level
     return result, present
 

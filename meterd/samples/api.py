@@ -141,9 +141,9 @@ class Samples:
             meter_rows = await self._rows(METERS.where(*conditions).order_by(*ORDER).limit(limit))
             return [view.meter(row) for row in meter_rows]
         names = sa.select(METRICS.c.name, METRICS.c.unit).select_from(JOINED).where(*conditions)
-        nobody = dict.fromkeys((*GROUPS, "meter_id"))
+        null_owner = dict.fromkeys((*GROUPS, "meter_id"))
         return [
-            row | nobody | {"type": view.type_of(row["name"])}
+            row | null_owner | {"type": view.type_of(row["name"])}
             for row in await self._rows(names.distinct().order_by(METRICS.c.name).limit(limit))
         ]
 
@@ -159,10 +159,10 @@ class Samples:
 
     async def _newest(self, call: ApiRequest, selected: Selection, limit: int) -> list[Row]:
         meters = await self._selected(call, selected)
-        question = NewestRequest(
+        request = NewestRequest(
             list(meters), selected.start_us * 1000, selected.stop_us * 1000, limit
         )
-        newest_points = await self._service.measures.calculate(NEWEST, question)
+        newest_points = await self._service.measures.calculate(NEWEST, request)
         return [view.sample(meters[name], time_ns, value) for time_ns, name, value in newest_points]
 
     async def samples(self, call: ApiRequest) -> list[Row]:
@@ -190,29 +190,29 @@ class Samples:
         """Return the statistics of one meter, by group and period."""
         selected = selection(call, "groupby", "period", "aggregate.func")
         period_s = integer(0, YEAR_S)("period", call.query.get("period") or "0")
-        by, chosen = (
+        group_by, functions = (
             _query_values(call, "groupby", GROUPS),
             _query_values(call, "aggregate.func", view.FUNCTIONS),
         )
         meters = await self._selected(call, selected)
-        keys = {name: tuple(view.owner(row)[field] for field in by) for name, row in meters.items()}
+        keys = {name: tuple(view.owner(row)[field] for field in group_by) for name, row in meters.items()}
         groups = {key: number for number, key in enumerate(dict.fromkeys(keys.values()))}
         numbers = {name: groups[key] for name, key in keys.items()}
         span_ns = selected.start_us * 1000, selected.stop_us * 1000
-        question = StatisticsRequest(numbers, *span_ns, period_s * view.SECOND_NS)
-        group_fields = [dict(zip(by, key, strict=True)) or None for key in groups]
+        request = StatisticsRequest(numbers, *span_ns, period_s * view.SECOND_NS)
+        group_fields = [dict(zip(group_by, key, strict=True)) or None for key in groups]
         unit = next((row["unit"] for row in meters.values()), None)
         return [
-            view.statistics(PointStatistics(*figures), start_ns, period_s, chosen)
+            view.statistics(PointStatistics(*stats), start_ns, period_s, functions)
             | {"groupby": group_fields[group], "unit": unit}
-            for group, start_ns, figures in await self._service.measures.calculate(SUMMED, question)
+            for group, start_ns, stats in await self._service.measures.calculate(SUMMED, request)
         ]
 
 
 def _active_in_range(selected: Selection) -> list[Condition]:
     """Return the selection's conditions, limited to resources alive in its range."""
-    lasted = sa.func.coalesce(RESOURCES.c.ended_us, END_US) >= selected.start_us
-    return [*selected.conditions, lasted, RESOURCES.c.started_us < selected.stop_us]
+    still_alive = sa.func.coalesce(RESOURCES.c.ended_us, END_US) >= selected.start_us
+    return [*selected.conditions, still_alive, RESOURCES.c.started_us < selected.stop_us]
 
 
 def _query_values(call: ApiRequest, name: str, allowed: Sequence[str]) -> list[str]:

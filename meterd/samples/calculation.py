@@ -58,9 +58,9 @@ async def statistics(points: Points, request: Any) -> list[tuple[int, int, Point
     async for group, series in _each(points, query):
         periods = _periods(series, origin_ns, query.period_ns)
         size = len(series.values) * (PERIOD_COST if query.period_ns else 1)
-        for start_ns, figures in await run_in_thread(size, list, periods):
+        for start_ns, stats in await run_in_thread(size, list, periods):
             before = totals.get((group, start_ns))
-            totals[group, start_ns] = figures if before is None else _joined(before, figures)
+            totals[group, start_ns] = stats if before is None else _joined(before, stats)
         _check(len(totals))
     return [(*key, totals[key]) for key in sorted(totals)]
 
@@ -104,16 +104,16 @@ def _periods(
             period_values.max(),
             period_values.var() * len(period_values),
         )
-        total, least, most, squares = map(float, aggregates)
-        figures = PointStatistics(len(period_values), total, least, most, squares, *span)
-        yield origin_ns + int(numbers[low]) * period_ns, figures
+        total, minimum, maximum, squares = map(float, aggregates)
+        stats = PointStatistics(len(period_values), total, minimum, maximum, squares, *span)
+        yield origin_ns + int(numbers[low]) * period_ns, stats
 
 
 def _joined(a: PointStatistics, b: PointStatistics) -> PointStatistics:
     """Merge two summaries with the parallel variance formula of Chan, Golub and LeVeque."""
     count = a.samples + b.samples
-    apart = a.total / a.samples - b.total / b.samples
-    squares = math.fsum((a.squares, b.squares, apart * apart * a.samples * b.samples / count))
+    mean_delta = a.total / a.samples - b.total / b.samples
+    squares = math.fsum((a.squares, b.squares, mean_delta * mean_delta * a.samples * b.samples / count))
     span = min(a.first_ns, b.first_ns), max(a.last_ns, b.last_ns)
     return PointStatistics(
         count,

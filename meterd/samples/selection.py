@@ -50,9 +50,9 @@ def selection(call: ApiRequest, *allowed: str) -> Selection:
     """
     _check_arguments(call, allowed)
     caller_project = call.identity.project_id
-    within = "" if call.rule.endswith("resource") else "resource"
+    target_key = "" if call.rule.endswith("resource") else "resource"
     is_visible = creator.visible(
-        call, call.rule, RESOURCES, RESOURCES.c.project_id == caller_project, within
+        call, call.rule, RESOURCES, RESOURCES.c.project_id == caller_project, target_key
     )
     same_creator = METRICS.c.creator_user_id == RESOURCES.c.creator_user_id
     conditions, start_us, stop_us = (

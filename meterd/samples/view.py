@@ -70,23 +70,23 @@ def old_sample(sample_body: Row) -> Row:
 
 
 def statistics(
-    figures: PointStatistics, start_ns: int, period_s: int, chosen: Sequence[str]
+    stats: PointStatistics, start_ns: int, period_s: int, functions: Sequence[str]
 ) -> Row:
     """Format the statistics of one period.
 
-    If `period_s` is 0, the period runs from the first sample to the last. The functions in `chosen`
+    If `period_s` is 0, the period runs from the first sample to the last. The functions in `functions`
     are also reported under `aggregate`.
     """
-    count = figures.samples
-    aggregates = {"count": count, "sum": figures.total, "avg": figures.total / count}
-    aggregates |= {"min": figures.minimum, "max": figures.maximum}
-    aggregates["stddev"] = math.sqrt(figures.squares / count)
-    span = figures.first_ns, figures.last_ns
+    count = stats.samples
+    aggregates = {"count": count, "sum": stats.total, "avg": stats.total / count}
+    aggregates |= {"min": stats.minimum, "max": stats.maximum}
+    aggregates["stddev"] = math.sqrt(stats.squares / count)
+    span = stats.first_ns, stats.last_ns
     period = (start_ns, start_ns + period_s * SECOND_NS) if period_s else span
     names = "duration_start", "duration_end", "period_start", "period_end"
     body: Row = {name: time_text(ns // 1000) for name, ns in zip(names, span + period, strict=True)}
     body |= {"period": period_s, "duration": (span[1] - span[0]) / SECOND_NS}
     body |= {
-        name: aggregates[name] for name in chosen or DEFAULT_FUNCTIONS if name in DEFAULT_FUNCTIONS
+        name: aggregates[name] for name in functions or DEFAULT_FUNCTIONS if name in DEFAULT_FUNCTIONS
     }
-    return body | ({"aggregate": {name: aggregates[name] for name in chosen}} if chosen else {})
+    return body | ({"aggregate": {name: aggregates[name] for name in functions}} if functions else {})

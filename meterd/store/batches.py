@@ -58,11 +58,11 @@ class Label(NamedTuple):
     @classmethod
     def parse(cls, name: str) -> Label:
         """Parse an object name, raising Corrupt if it is not a batch name."""
-        plain = name.rpartition("/")[2]
-        if not NAME.fullmatch(plain):
+        base_name = name.rpartition("/")[2]
+        if not NAME.fullmatch(base_name):
             raise Corrupt("BadBatches", f"{name!r} is not a valid batch name")
-        number, taken_us, short = plain.split("-")
-        return cls(int(number, 16), int(taken_us, 16), short)
+        number, taken_us, digest_prefix = base_name.split("-")
+        return cls(int(number, 16), int(taken_us, 16), digest_prefix)
 
 
 class RingBatches:
@@ -81,13 +81,13 @@ class RingBatches:
             Full: The store has no free space.
         """
         self._keep_s = batch.keep_s
-        room = quote(batch.host, safe="")
-        short = digest(batch.raw)[:8].hex()
-        name = NEW + Label(batch.number, batch.taken_us, short).name
+        container = quote(batch.host, safe="")
+        digest_prefix = digest(batch.raw)[:8].hex()
+        name = NEW + Label(batch.number, batch.taken_us, digest_prefix).name
         try:
-            await self._objects.add(room, name, batch.raw, "batch")
+            await self._objects.add(container, name, batch.raw, "batch")
         except NotFound:
-            await self._objects.create_container(room, None)
+            await self._objects.create_container(container, None)
             await self.store(batch)
         except PreconditionFailed:
             log.debug("received a duplicate batch")
@@ -109,18 +109,18 @@ class RingBatches:
         A damaged batch is yielded with an empty body, so that it is reported and does not hide
         later batches.
         """
-        room = quote(host, safe="")
+        container = quote(host, safe="")
         # List the new batches first, so that any that are joined meanwhile appear in the second
         # listing.
-        new = [object_name.removeprefix(NEW) async for object_name in self._names(room, NEW)]
-        joined = [object_name async for object_name in self._names(room, JOINED)]
+        new = [object_name.removeprefix(NEW) async for object_name in self._names(container, NEW)]
+        joined = [object_name async for object_name in self._names(container, JOINED)]
         before = sum(Label.parse(after).taken_us < since_us for after in joined[1:])
         # Compare sets of names, because the last name alone may have been tampered with.
         recent_names = deque[set[str]](maxlen=OVERLAPPING_MAX)
-        async for batch in self._read_joined(room, joined[before:], recent_names):
+        async for batch in self._read_joined(container, joined[before:], recent_names):
             yield batch
-        alone = set[str]()
-        recent_names.append(alone)
+        unjoined = set[str]()
+        recent_names.append(unjoined)
         for batch_name in new:
             if (
                 any(batch_name in names for names in recent_names)
@@ -128,52 +128,52 @@ class RingBatches:
             ):
                 continue
             try:
-                raw = await self._body(room, NEW + batch_name)
+                raw = await self._body(container, NEW + batch_name)
             except NotFound:
-                later = [name async for name in self._names(room, JOINED) if name not in joined]
+                later = [name async for name in self._names(container, JOINED) if name not in joined]
                 joined += later
-                async for batch in self._read_joined(room, later, recent_names):
+                async for batch in self._read_joined(container, later, recent_names):
                     yield batch
                 continue
             except Corrupt as error:
-                log.error("a batch of %s is damaged: %s", room, error.message)
+                log.error("a batch of %s is damaged: %s", container, error.message)
                 raw = b""
-            alone.add(batch_name)
+            unjoined.add(batch_name)
             yield Label.parse(batch_name), raw
 
     async def _read_joined(
-        self, room: str, joined: Sequence[str], recent_names: deque[set[str]]
+        self, container: str, joined: Sequence[str], recent_names: deque[set[str]]
     ) -> AsyncIterator[tuple[Label, bytes]]:
         """Yield the batches of joined objects, skipping those that were already yielded."""
         for name in joined:
             try:
-                batches = await self._unpacked(room, name)
+                batches = await self._unpacked(container, name)
             except Corrupt as error:
-                log.error("batches of %s are damaged: %s", room, error.message)
+                log.error("batches of %s are damaged: %s", container, error.message)
                 batches = [(name.removeprefix(JOINED), b"")]
             for batch_name, raw in batches:
                 if not any(batch_name in names for names in recent_names):
                     yield Label.parse(batch_name), raw
             recent_names.append({batch_name for batch_name, _ in batches})
 
-    async def _names(self, room: str, prefix: str) -> AsyncIterator[str]:
+    async def _names(self, container: str, prefix: str) -> AsyncIterator[str]:
         after = ""
-        while names := await self._objects.names(room, prefix, after, LISTED_MAX):
+        while names := await self._objects.names(container, prefix, after, LISTED_MAX):
             after = names[-1]
             for name in names:
                 yield name
 
-    async def _body(self, room: str, name: str) -> bytes:
-        piece = await self._objects.find(room, name)
+    async def _body(self, container: str, name: str) -> bytes:
+        piece = await self._objects.find(container, name)
         return bytes(await self._objects.read(piece, 0, piece.size))
 
-    async def _unpacked(self, room: str, name: str) -> list[tuple[str, bytes]]:
+    async def _unpacked(self, container: str, name: str) -> list[tuple[str, bytes]]:
         """Return the names and bodies of the batches in a joined object, or raise Corrupt."""
-        body = await self._body(room, name)
+        body = await self._body(container, name)
         try:
             batches = msgspec.msgpack.decode(body, type=list[tuple[str, bytes]])
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise Corrupt("BadBatches", f"{name} of {room} cannot be read: {error}") from None
+            raise Corrupt("BadBatches", f"{name} of {container} cannot be read: {error}") from None
         for batch_name, _ in batches:
             Label.parse(batch_name)
         return batches
@@ -194,12 +194,12 @@ class RingBatches:
                     "compaction of signed batches failed and will be retried: %s", error.message
                 )
 
-    async def join(self, room: str) -> bool:
+    async def join(self, container: str) -> bool:
         """Join new batches into one object. Return False if there are too few."""
-        names = [object_name async for object_name in self._names(room, NEW)][:JOINED_MAX]
+        names = [object_name async for object_name in self._names(container, NEW)][:JOINED_MAX]
         if len(names) < JOINED_MIN:
             return False
-        bodies = await each(names, partial(self._body, room), at_once=CONCURRENCY)
+        bodies = await each(names, partial(self._body, container), at_once=CONCURRENCY)
         batches: list[tuple[str, bytes]] = []
         size = 0
         for name, raw in zip(names, bodies, strict=True):
@@ -209,25 +209,25 @@ class RingBatches:
             batches.append((name.removeprefix(NEW), raw))
         joined_name = JOINED + batches[0][0]
         try:
-            await self._objects.add(room, joined_name, msgspec.msgpack.encode(batches), "batches")
+            await self._objects.add(container, joined_name, msgspec.msgpack.encode(batches), "batches")
         # Another process joined these batches, and may have crashed before deleting the originals.
         except PreconditionFailed:
-            batches = await self._unpacked(room, joined_name)
-        await self._remove(room, [NEW + name for name, _ in batches])
+            batches = await self._unpacked(container, joined_name)
+        await self._remove(container, [NEW + name for name, _ in batches])
         return True
 
-    async def purge_expired(self, room: str) -> None:
+    async def purge_expired(self, container: str) -> None:
         """Delete the joined objects whose batches are all past the retention period."""
         if not self._keep_s:
             return
-        until_us = self._env.wall_us() - self._keep_s * SECOND_US
-        joined = [object_name async for object_name in self._names(room, JOINED)]
+        cutoff_us = self._env.wall_us() - self._keep_s * SECOND_US
+        joined = [object_name async for object_name in self._names(container, JOINED)]
         old = [
             name
             for name, after in itertools.pairwise(joined)
-            if Label.parse(after).taken_us < until_us
+            if Label.parse(after).taken_us < cutoff_us
         ]
-        await self._remove(room, old)
+        await self._remove(container, old)
 
-    async def _remove(self, room: str, names: Sequence[str]) -> None:
-        await each(names, partial(self._objects.remove, room), at_once=CONCURRENCY)
+    async def _remove(self, container: str, names: Sequence[str]) -> None:
+        await each(names, partial(self._objects.remove, container), at_once=CONCURRENCY)

@@ -126,8 +126,8 @@ class BlockWriter:
             else _packed(part.timestamps)
         )
         values = _packed(part.values)
-        grown = len(times) + len(values) + KEY_BYTES + METRIC.itemsize + CHUNK.itemsize
-        if self._keys and self._size() + grown > self._bytes_max:
+        added_bytes = len(times) + len(values) + KEY_BYTES + METRIC.itemsize + CHUNK.itemsize
+        if self._keys and self._size() + added_bytes > self._bytes_max:
             self.finish()
         self._add_row(key, keep_s, is_reset=is_reset)
         if raw not in self._encoded_columns:

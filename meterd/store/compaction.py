@@ -61,7 +61,7 @@ class Compactor:
         The first pass handles the log entries left by an earlier process.
         """
         loop = asyncio.get_running_loop()
-        tidied_s = loop.time()
+        cleaned_at_s = loop.time()
         self.woken.set()
         while True:
             try:
@@ -75,8 +75,8 @@ class Compactor:
                 if is_due(self._journal.heads[0], self._env.wall_us()):
                     await self.seal()
                     await self.merge()
-                if loop.time() >= tidied_s + CLEANUP_INTERVAL_S:
-                    tidied_s = loop.time()
+                if loop.time() >= cleaned_at_s + CLEANUP_INTERVAL_S:
+                    cleaned_at_s = loop.time()
                     await self.clean_up()
             except RingstackError as error:
                 log.warning("compaction of points failed and will be retried: %s", error.message)
@@ -88,14 +88,14 @@ class Compactor:
         if frozen is None:
             return False
         (manifest, tag), head = frozen
-        writer, places, keys = BlockWriter(), [], head.metrics()
+        writer, block_refs, keys = BlockWriter(), [], head.metrics()
         for start in range(0, len(keys), METRICS_PER_BATCH):
             batch = keys[start : start + METRICS_PER_BATCH]
-            adding = partial(add_head, writer, head, batch, oldest=not manifest.runs)
-            await self._env.offload(adding)
-            places += await self._store(writer)
+            add_batch = partial(add_head, writer, head, batch, oldest=not manifest.runs)
+            await self._env.offload(add_batch)
+            block_refs += await self._store(writer)
         writer.finish()
-        run = Run((*places, *await self._store(writer)))
+        run = Run((*block_refs, *await self._store(writer)))
         return await self._journal.change(
             manifest.with_sealed(run, head.last, self._env.wall_us()), tag
         )
@@ -109,12 +109,12 @@ class Compactor:
         start = merge_from([run.size for run in manifest.runs])
         if start is None:
             return False
-        writer, places = BlockWriter(), []
+        writer, block_refs = BlockWriter(), []
         async for parts, columns in self._parts(manifest.runs[start:], oldest=start == 0):
             await self._env.offload(partial(_add_parts, writer, parts, columns))
-            places += await self._store(writer)
+            block_refs += await self._store(writer)
         writer.finish()
-        run = Run((*places, *await self._store(writer)))
+        run = Run((*block_refs, *await self._store(writer)))
         return await self._journal.change(
             manifest.with_merged(start, run, self._env.wall_us()), tag
         )
@@ -138,18 +138,18 @@ class Compactor:
 
     async def _store(self, writer: BlockWriter) -> list[BlockRef]:
         """Store the writer's finished blocks and return their references."""
-        places = []
+        block_refs = []
         for block in writer.finished:
-            made_us = self._env.wall_us()
-            name = f"{BLOCKS}{made_us:016x}-{self._env.random_bytes(8).hex()}"
+            created_us = self._env.wall_us()
+            name = f"{BLOCKS}{created_us:016x}-{self._env.random_bytes(8).hex()}"
             await self._objects.add(CONTAINER, name, block.body, "block")
-            places.append(
+            block_refs.append(
                 BlockRef(
                     name, len(block.body), block.index_bytes, block.first, block.last, block.points
                 )
             )
         writer.finished.clear()
-        return places
+        return block_refs
 
     async def clean_up(self) -> None:
         """Delete objects whose grace period has passed, and blocks orphaned by crashes."""
@@ -157,12 +157,12 @@ class Compactor:
         listed = [name async for name in self._names(BLOCKS)]
         manifest, tag = await self._journal.current()
         now_us = self._env.wall_us()
-        rested = manifest.without_expired(now_us)
-        useless = _garbage_blocks(listed, manifest, rested, now_us)
-        if useless or rested.retired != manifest.retired:
-            if not await self._journal.change(rested, tag):
+        pruned = manifest.without_expired(now_us)
+        garbage = _garbage_blocks(listed, manifest, pruned, now_us)
+        if garbage or pruned.retired != manifest.retired:
+            if not await self._journal.change(pruned, tag):
                 return  # Another process may have added one of these blocks to the manifest.
-            await self._remove(useless)
+            await self._remove(garbage)
         end = entry_name(manifest.removable(now_us))
         await self._remove([name async for name in self._names(LOG, end)])
 
@@ -202,11 +202,11 @@ def _located_parts(
     key: bytes, located: Located, now_ns: int, *, oldest: bool
 ) -> Iterator[_LocatedPart]:
     """Yield the parts of a metric, each with the references to its chunks."""
-    where = located.references
-    chunks = [reference.chunk for reference in where]
+    chunk_refs = located.references
+    chunks = [reference.chunk for reference in chunk_refs]
     is_reset = located.is_reset and not oldest
     for part in parts_of(key, located.keep_s, chunks, now_ns, is_reset=is_reset):
-        yield part, tuple(reference for reference in where if part.overlaps(reference.chunk))
+        yield part, tuple(reference for reference in chunk_refs if part.overlaps(reference.chunk))
 
 
 def _points(located_part: _LocatedPart) -> int:

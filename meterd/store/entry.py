@@ -105,17 +105,17 @@ def _metric_points(key: bytes, incoming: Incoming) -> MetricPoints:
 
 def encode(entry: Entry, nonce: bytes) -> bytes:
     """Encode an entry. The 8-byte `nonce` distinguishes entries with equal content."""
-    arrived = entry.arrived
-    counts = [len(metric.timestamps) for metric in arrived]
+    written = entry.arrived
+    counts = [len(metric.timestamps) for metric in written]
     columns = (
         *entry.deleted,
-        *(metric.key for metric in arrived),
-        array("q", [metric.keep_s for metric in arrived]).tobytes(),
+        *(metric.key for metric in written),
+        array("q", [metric.keep_s for metric in written]).tobytes(),
         array("q", counts).tobytes(),
-        *(metric.timestamps.tobytes() for metric in arrived),
-        *(metric.values.tobytes() for metric in arrived),
+        *(metric.timestamps.tobytes() for metric in written),
+        *(metric.values.tobytes() for metric in written),
     )
-    sizes = len(entry.deleted), len(arrived), sum(counts)
+    sizes = len(entry.deleted), len(written), sum(counts)
     header = HEADER.pack(MAGIC, *sizes, entry.time_us, nonce)
     body = header + zlib.compress(b"".join(columns), LEVEL)
     return body + SUM.pack(xxhash.xxh3_64_intdigest(body))
@@ -132,20 +132,20 @@ def decode(data: bytes | memoryview, name: str) -> Entry:
     body, end = raw[: -SUM.size], raw[-SUM.size :]
     if len(body) < HEADER.size or SUM.pack(xxhash.xxh3_64_intdigest(body)) != end:
         raise Corrupt("BadEntry", f"{name} is damaged")
-    magic, forgotten, metrics, points, time_us, _ = HEADER.unpack_from(body)
+    magic, deleted_count, metrics, points, time_us, _ = HEADER.unpack_from(body)
     if magic != MAGIC:
         # Treating the entry as damaged would discard its points.
         raise Unavailable(
             "NewerEntry", f"{name} was written by a newer release: reinstall that release"
         )
     columns = memoryview(zlib.decompress(body[HEADER.size :]))
-    ends = (KEY_BYTES * (forgotten + metrics), METRIC_BYTES * metrics, POINT_BYTES * points)
+    ends = (KEY_BYTES * (deleted_count + metrics), METRIC_BYTES * metrics, POINT_BYTES * points)
     keys = [bytes(columns[at : at + KEY_BYTES]) for at in range(0, ends[0], KEY_BYTES)]
     numbers = columns[ends[0] :]
-    keeps, counts = _halves(numbers[: ends[1]])
+    retentions, counts = _halves(numbers[: ends[1]])
     timestamps, values = _halves(numbers[ends[1] : ends[1] + ends[2]])
-    arrived = _cut(keys[forgotten:], keeps.cast("q"), counts.cast("q"), timestamps, values)
-    return Entry(time_us, tuple(keys[:forgotten]), tuple(arrived))
+    written = _cut(keys[deleted_count:], retentions.cast("q"), counts.cast("q"), timestamps, values)
+    return Entry(time_us, tuple(keys[:deleted_count]), tuple(written))
 
 
 def _halves(columns: memoryview) -> tuple[memoryview, memoryview]:
@@ -156,14 +156,14 @@ def _halves(columns: memoryview) -> tuple[memoryview, memoryview]:
 
 def _cut(
     keys: Sequence[bytes],
-    keeps: Sequence[int],
+    retentions: Sequence[int],
     counts: Sequence[int],
     timestamps: memoryview,
     values: memoryview,
 ) -> Iterator[MetricPoints]:
     """Split concatenated columns into the points of each metric."""
     at = 0
-    for key, keep_s, count in zip(keys, keeps, counts, strict=True):
+    for key, keep_s, count in zip(keys, retentions, counts, strict=True):
         end = at + NUMBER_BYTES * count
         yield MetricPoints(
             key,

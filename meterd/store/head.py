@@ -60,14 +60,14 @@ class Head:
         for key in entry.deleted:
             self._deleted.add(key)
             self._columns.pop(key, None)
-        for arrived in entry.arrived:
-            column = self._columns.get(arrived.key)
+        for written in entry.arrived:
+            column = self._columns.get(written.key)
             if column is None:
-                column = self._columns[arrived.key] = _Column()
-            column.keep_s = arrived.keep_s
-            column.timestamps.extend(arrived.timestamps)
-            column.values.extend(arrived.values)
-            self.points += len(arrived.timestamps)
+                column = self._columns[written.key] = _Column()
+            column.keep_s = written.keep_s
+            column.timestamps.extend(written.timestamps)
+            column.values.extend(written.values)
+            self.points += len(written.timestamps)
 
     def metrics(self) -> list[bytes]:
         """Return the sorted keys of all metrics that were written or deleted."""

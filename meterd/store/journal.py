@@ -62,10 +62,10 @@ class Current(NamedTuple):
 class _Change:
     """A pending append to the log."""
 
-    def __init__(self, forgotten: Sequence[bytes], arrived: Sequence[MetricPoints]) -> None:
-        self.deleted = forgotten
-        self.arrived = arrived
-        self.points = sum(len(metric.timestamps) for metric in arrived)
+    def __init__(self, deleted: Sequence[bytes], written: Sequence[MetricPoints]) -> None:
+        self.deleted = deleted
+        self.arrived = written
+        self.points = sum(len(metric.timestamps) for metric in written)
         self.done = False
         self.error: RingstackError | None = None
 
@@ -103,10 +103,10 @@ class Journal:
     async def keys_after(self, key: bytes, limit: int) -> tuple[View, list[bytes]]:
         """Return a view and the keys of the next metrics that have points in the log."""
         async with self._up_to_date():
-            news = sorted(
+            keys = sorted(
                 {metric_key for head in self._heads for metric_key in head.keys_after(key, limit)}
             )[:limit]
-            return View(self._current.manifest.runs, recent_of(self._heads, news)), news
+            return View(self._current.manifest.runs, recent_of(self._heads, keys)), keys
 
     @asynccontextmanager
     async def _up_to_date(self) -> AsyncIterator[None]:
@@ -157,7 +157,7 @@ class Journal:
 
     # -- Writing ----------------------------------------------------------------------------------
 
-    async def append(self, forgotten: Sequence[bytes], arrived: Sequence[MetricPoints]) -> None:
+    async def append(self, deleted: Sequence[bytes], written: Sequence[MetricPoints]) -> None:
         """Append to the log, sharing one entry with other waiting writers.
 
         After an error, the change may or may not have taken effect.
@@ -166,7 +166,7 @@ class Journal:
             Unavailable: The store is unreachable.
             Full: The store has no free space.
         """
-        change = _Change(forgotten, arrived)
+        change = _Change(deleted, written)
         self._waiting.append(change)
         try:
             async with self._lock:
@@ -195,9 +195,9 @@ class Journal:
         self._waiting = [change for change in self._waiting if change not in group]
 
     async def _write(self, group: Sequence[_Change]) -> None:
-        forgotten = tuple(key for change in group for key in change.deleted)
-        arrived = tuple(metric for change in group for metric in change.arrived)
-        entry = Entry(self._env.wall_us(), forgotten, arrived)
+        deleted = tuple(key for change in group for key in change.deleted)
+        written = tuple(metric for change in group for metric in change.arrived)
+        entry = Entry(self._env.wall_us(), deleted, written)
         body = entries.encode(entry, self._env.random_bytes(NONCE_BYTES))
         if not self._current.tag:
             await self._catch_up()

@@ -96,13 +96,13 @@ class Manifest(msgspec.Struct, array_like=True, frozen=True):
 
         An empty run is not listed.
         """
-        rested = [seal for seal in self.sealed if _is_past_grace(seal.time_us, now_us)]
-        recent = [seal for seal in self.sealed if seal not in rested]
+        expired = [seal for seal in self.sealed if _is_past_grace(seal.time_us, now_us)]
+        recent = [seal for seal in self.sealed if seal not in expired]
         return replace(
             self,
-            turn=self.sequence + 1,
+            sequence=self.sequence + 1,
             runs=(*self.runs, run) if run.blocks else self.runs,
-            sealed=(*rested[-1:], *recent, Sealed(covered, now_us)),
+            sealed=(*expired[-1:], *recent, Sealed(covered, now_us)),
         )
 
     def with_merged(self, start: int, run: Run, now_us: int) -> Manifest:
@@ -110,7 +110,7 @@ class Manifest(msgspec.Struct, array_like=True, frozen=True):
         old = [block.name for old_run in self.runs[start:] for block in old_run.blocks]
         return replace(
             self,
-            turn=self.sequence + 1,
+            sequence=self.sequence + 1,
             runs=(*self.runs[:start], run) if run.blocks else self.runs[:start],
             retired=(*self.retired, *(Retired(name, now_us) for name in old)),
         )
@@ -120,7 +120,7 @@ class Manifest(msgspec.Struct, array_like=True, frozen=True):
         still_retired = tuple(
             retired for retired in self.retired if not _is_past_grace(retired.time_us, now_us)
         )
-        return replace(self, turn=self.sequence + 1, retired=still_retired)
+        return replace(self, sequence=self.sequence + 1, retired=still_retired)
 
 
 def _is_past_grace(time_us: int, now_us: int) -> bool:

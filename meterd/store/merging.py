@@ -88,15 +88,15 @@ def _time_ranges(chunks: Iterable[Chunk], points: int) -> Iterator[tuple[int, in
     yield start, END_NS
 
 
-def grouped(items: Iterable[tuple[T, int]], most: int = PIECE_POINTS) -> Iterator[list[T]]:
-    """Batch (item, point count) pairs into groups of at most `most` points.
+def grouped(items: Iterable[tuple[T, int]], max_points: int = PIECE_POINTS) -> Iterator[list[T]]:
+    """Batch (item, point count) pairs into groups of at most `max_points` points.
 
     A single larger item forms its own group.
     """
     group: list[T] = []
     count = 0
     for item, points in items:
-        if group and count + points > most:
+        if group and count + points > max_points:
             yield group
             group, count = [], 0
         group.append(item)
@@ -107,12 +107,12 @@ def grouped(items: Iterable[tuple[T, int]], most: int = PIECE_POINTS) -> Iterato
 
 def joined(parts: Sequence[Series]) -> Series:
     """Merge several series into one. For equal timestamps, the last series wins."""
-    full = [part for part in parts if len(part.timestamps)]
-    if len(full) < 2:
-        return full[0] if full else EMPTY_SERIES
-    timestamps = np.concatenate([part.timestamps for part in full])
-    values = np.concatenate([part.values for part in full])
-    if all(old.timestamps[-1] < new.timestamps[0] for old, new in pairwise(full)):
+    non_empty = [part for part in parts if len(part.timestamps)]
+    if len(non_empty) < 2:
+        return non_empty[0] if non_empty else EMPTY_SERIES
+    timestamps = np.concatenate([part.timestamps for part in non_empty])
+    values = np.concatenate([part.values for part in non_empty])
+    if all(old.timestamps[-1] < new.timestamps[0] for old, new in pairwise(non_empty)):
         return Series(timestamps, values)
     return merged(EMPTY_SERIES, timestamps, values)
 

@@ -52,12 +52,12 @@ class RingPoints:
             Unavailable: The store is unreachable or compaction is behind.
             Full: The store has no free space.
         """
-        arrived = metric_points_of(batch)
-        if not arrived:
+        written = metric_points_of(batch)
+        if not written:
             return
         if self.recent_points >= BEHIND_POINTS_MAX:
             raise Unavailable("Behind", "points are arriving faster than they can be stored")
-        await self._journal.append((), arrived)
+        await self._journal.append((), written)
         if self.recent_points >= HEAD_POINTS_MAX:
             self.compactor.woken.set()
 
@@ -98,8 +98,8 @@ class RingPoints:
         located = await self._located(view, keys)
         needed = [
             (key, chunk_ref)
-            for key, where in located.items()
-            for chunk_ref in where.references
+            for key, location in located.items()
+            for chunk_ref in location.references
             if chunk_ref.chunk.first < stop_ns and chunk_ref.chunk.last >= start_ns
         ]
         _check_size(reference for _, reference in needed)
@@ -139,9 +139,9 @@ class RingPoints:
     async def _newest(self, view: View, keys: Sequence[bytes]) -> dict[bytes, int]:
         """Return the last timestamp of each metric that has points."""
         last_by_key: dict[bytes, int] = {}
-        for key, where in (await self._located(view, keys)).items():
-            if where.references:
-                last_by_key[key] = max(reference.chunk.last for reference in where.references)
+        for key, location in (await self._located(view, keys)).items():
+            if location.references:
+                last_by_key[key] = max(reference.chunk.last for reference in location.references)
         for key, recent in view.recent.items():
             if len(recent.series.timestamps):
                 last_by_key[key] = max(

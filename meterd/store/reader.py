@@ -72,7 +72,7 @@ class Reader:
             for block_ref in run
         }
         opened = await self._open_all(blocks.values())
-        locations = {key: _locate(key, places, opened) for key, places in candidates.items()}
+        locations = {key: _locate(key, refs, opened) for key, refs in candidates.items()}
         return {key: located for key, located in locations.items() if located is not None}
 
     async def keys_after(self, runs: Sequence[Run], key: bytes, limit: int) -> list[bytes]:
@@ -99,9 +99,9 @@ class Reader:
                 break
         return keys
 
-    async def _open_all(self, places: Iterable[BlockRef]) -> dict[str, Opened]:
+    async def _open_all(self, refs: Iterable[BlockRef]) -> dict[str, Opened]:
         """Open blocks and return them with their indexes, by name."""
-        block_refs = list(places)
+        block_refs = list(refs)
         return dict(
             zip(
                 [block_ref.name for block_ref in block_refs],
@@ -142,11 +142,11 @@ class Reader:
             for column in (chunk.times, chunk.values)
         }
         loaded: Columns = {}
-        far = [key for key, (piece, _, _) in ranges.items() if piece.inline is None]
-        if far:
-            read = await self._objects.read_byte_ranges([ranges[key] for key in far])
+        not_inline = [key for key, (piece, _, _) in ranges.items() if piece.inline is None]
+        if not_inline:
+            read = await self._objects.read_byte_ranges([ranges[key] for key in not_inline])
             loaded = {
-                key: bytes(data) for key, data in zip(far, read, strict=True) if data is not None
+                key: bytes(data) for key, data in zip(not_inline, read, strict=True) if data is not None
             }
         rest = [key for key in ranges if key not in loaded]
         others = await each(rest, partial(self._read, ranges), at_once=CONCURRENCY)
@@ -187,8 +187,8 @@ def _locate(
     """Collect a metric's chunks from the newest run back to one marked `is_reset`."""
     keep_s, is_reset = None, False
     references: list[Reference] = []
-    for places in reversed(runs):
-        rows = list(_rows(key, places, opened))
+    for refs in reversed(runs):
+        rows = list(_rows(key, refs, opened))
         references[:0] = [Reference(piece, chunk) for piece, row in rows for chunk in row.chunks]
         if rows and keep_s is None:
             keep_s = rows[0][1].keep_s
@@ -199,9 +199,9 @@ def _locate(
 
 
 def _rows(
-    key: bytes, places: Sequence[BlockRef], opened: dict[str, Opened]
+    key: bytes, refs: Sequence[BlockRef], opened: dict[str, Opened]
 ) -> Iterator[tuple[Piece, Row]]:
-    for block_ref in places:
+    for block_ref in refs:
         row = opened[block_ref.name].contents.find(key)
         if row is not None:
             yield opened[block_ref.name].piece, row

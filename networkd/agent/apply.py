@@ -103,8 +103,8 @@ def add_link(space: str, link: Link) -> None:
         if link.kind == BRIDGE:
             options |= {"br_mcast_snooping": 0, "br_forward_delay": 0}
         elif link.kind == VETH:
-            far = _namespace_arguments(stack, link.peer_space)
-            options["peer"] = {"ifname": link.peer, "mtu": link.mtu, **far}
+            peer_arguments = _namespace_arguments(stack, link.peer_space)
+            options["peer"] = {"ifname": link.peer, "mtu": link.mtu, **peer_arguments}
         elif link.kind == VXLAN:
             key = "vxlan_local" if ip_address(link.local).version == 4 else "vxlan_local6"
             options |= {"vxlan_id": link.number, key: link.local, "vxlan_port": link.port}

@@ -35,9 +35,9 @@ async def remove_all(env: Env, host: str) -> list[str]:
         except RingstackError as error:
             failed.append(error.message)
     for device in machine_links(host):
-        done = await command.run("ip", "link", "delete", device)
-        if done.status and device in machine_links(host):
-            failed.append(f"{device}: {done.errors}")
+        result = await command.run("ip", "link", "delete", device)
+        if result.status and device in machine_links(host):
+            failed.append(f"{device}: {result.errors}")
     table = f"table {host_firewall.FAMILY} {host_firewall.name(host)}"
     if shutil.which("nft", path=command.PATH):  # Without nft, the table was never created.
         try:
@@ -45,9 +45,9 @@ async def remove_all(env: Env, host: str) -> list[str]:
         except RingstackError as error:
             failed.append(error.message)
         removal = f"{table}\ndelete {table}\n"
-        done = await command.run("nft", "-f", "-", data=removal.encode())
-        if done.status:
-            failed.append(f"{table}: {done.errors}")
+        result = await command.run("nft", "-f", "-", data=removal.encode())
+        if result.status:
+            failed.append(f"{table}: {result.errors}")
     return failed
 
 

@@ -199,29 +199,29 @@ class Dnsmasqs:
     async def _reconcile_service(self, service: Service, *, full: bool) -> None:
         if await self._env.offload(partial(self._needs_restart, service, full=full)):
             await self.stop(service.id)
-        files = await self._env.offload(lambda: self._write(service))
-        pid, read = find_pid(self._root / service.id), self._root / service.id / READ
+        files_digest = await self._env.offload(lambda: self._write(service))
+        pid, loaded_path = find_pid(self._root / service.id), self._root / service.id / READ
         if pid is not None:
-            if read_text_or_empty(read) != files:
+            if read_text_or_empty(loaded_path) != files_digest:
                 os.kill(pid, signal.SIGHUP)
-                replace(read, files)
+                replace(loaded_path, files_digest)
             return
         self._purge(service)
-        done = await command.run(
+        result = await command.run(
             *netns.command_in_namespace(
                 service.space, "dnsmasq", f"--conf-file={self._root / service.id / CONFIG}"
             )
         )
-        if done.status:
-            raise Unavailable("Dnsmasq", done.errors[:500] or f"status {done.status}")
-        replace(read, files)
+        if result.status:
+            raise Unavailable("Dnsmasq", result.errors[:500] or f"status {result.status}")
+        replace(loaded_path, files_digest)
 
     def _purge(self, service: Service) -> None:
         """Remove stale leases from the lease file. The process must be stopped."""
         path = self._root / service.id / LEASES
-        if away := self._stale(service, full=True):
+        if stale := self._stale(service, full=True):
             lines = read_text_or_empty(path).splitlines()
-            remaining = [line for line in lines if not away.intersection(line.split()[2:3])]
+            remaining = [line for line in lines if not stale.intersection(line.split()[2:3])]
             replace(path, "".join(f"{line}\n" for line in remaining))
 
     def truncate_logs(self) -> None:

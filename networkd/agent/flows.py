@@ -22,10 +22,10 @@ Work = Callable[[], object]  # Runs in a thread inside the namespace.
 Done = Callable[[], None]
 
 
-def delete_stale(router: Router, left: frozenset[str]) -> int:
+def delete_stale(router: Router, released: frozenset[str]) -> int:
     """Delete the connections that a router's current translations do not allow.
 
-    This includes connections of the released addresses in `left`.
+    This includes connections of the released addresses in `released`.
 
     Returns:
         The number of connections deleted.
@@ -33,7 +33,7 @@ def delete_stale(router: Router, left: frozenset[str]) -> int:
     Raises:
         OSError: A netlink request failed.
     """
-    allow = Translations(router, left).allow
+    allow = Translations(router, released).allow
     return netfilter.delete_connections(
         connection
         for connection in netfilter.tracked_connections(AF_INET)
@@ -86,67 +86,67 @@ class Flows:
 
         The first call also scans for connections left from before this agent started.
         """
-        now, tracked = set(owners.items()), self._owned.get(space)
+        current, tracked = set(owners.items()), self._owned.get(space)
         if tracked is None:
-            work, done = (
+            cleanup, done = (
                 partial(delete_for_unknown_ports, set(owners.values())),
                 self._owned.__setitem__,
             )
-            self._start(space, space, work, partial(done, space, now))
+            self._start(space, space, cleanup, partial(done, space, current))
             return
-        tracked |= now
-        if gone := tracked - now:
-            numbers = {number for _, number in gone}
+        tracked |= current
+        if removed := tracked - current:
+            numbers = {number for _, number in removed}
             self._start(
                 space,
                 space,
                 partial(delete_for_ports, numbers),
-                partial(tracked.difference_update, gone),
+                partial(tracked.difference_update, removed),
             )
 
-    def translate(self, space: str, router: Router, holders: Iterable[tuple[str, str]]) -> None:
+    def translate(self, space: str, router: Router, port_addresses: Iterable[tuple[str, str]]) -> None:
         """Record a router's translations and the (address, port) pairs behind it.
 
         If they changed, start deleting the stale connections.
         """
-        now, tracked = set(holders), self._holders.setdefault(space, set())
-        tracked |= now
-        gone = tracked - now
-        if gone or self._translated.get(space) != router:
+        current, tracked = set(port_addresses), self._holders.setdefault(space, set())
+        tracked |= current
+        removed = tracked - current
+        if removed or self._translated.get(space) != router:
 
             def done() -> None:
                 self._translated[space] = router
-                tracked.difference_update(gone)
+                tracked.difference_update(removed)
 
-            left = frozenset(address for address, _ in gone)
-            self._start(space, router.id, partial(delete_stale, router, left), done)
+            released = frozenset(address for address, _ in removed)
+            self._start(space, router.id, partial(delete_stale, router, released), done)
 
     def discard_namespace(self, space: str) -> None:
         """Drop the state of a deleted namespace, whose connections were deleted with it."""
         for by_namespace in (self._translated, self._holders, self._owned, self._due, self._failed):
             by_namespace.pop(space, None)
 
-    def _start(self, space: str, concerns: str, work: Work, done: Done) -> None:
+    def _start(self, space: str, resource_id: str, cleanup: Work, done: Done) -> None:
         """Schedule a cleanup.
 
         Cleanups run sequentially in each namespace, and a new one replaces a waiting one because it
         covers the same work.
         """
-        self._due[space] = concerns, work, done
+        self._due[space] = resource_id, cleanup, done
         if space not in self._running:
             task = asyncio.create_task(self._run(space))
             self._running[space] = task
             task.add_done_callback(lambda _: self._running.pop(space))
 
     async def _run(self, space: str) -> None:
-        while due := self._due.pop(space, None):
-            concerns, work, done = due
+        while pending := self._due.pop(space, None):
+            resource_id, cleanup, done = pending
             try:
                 async with self._lock:
-                    await self._env.offload(partial(call_in_namespace, space, work))
+                    await self._env.offload(partial(call_in_namespace, space, cleanup))
             except OSError as error:
                 if path_of(space).exists():
-                    self._failed[space] = concerns, f"failed to terminate connections: {error}"
+                    self._failed[space] = resource_id, f"failed to terminate connections: {error}"
             else:
                 self._failed.pop(space, None)
                 done()

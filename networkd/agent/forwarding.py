@@ -25,17 +25,17 @@ SIDES = ("saddr", "daddr")
 
 async def _nft(*arguments: str) -> bytes:
     """Run `nft` and return its output, raising Unavailable if it fails."""
-    done = await command.run("nft", *arguments)
-    if done.status:
+    result = await command.run("nft", *arguments)
+    if result.status:
         raise Unavailable(
-            "Rules", f"nft {' '.join(arguments)}: {failure_reason(done.status, done.errors)}"
+            "Rules", f"nft {' '.join(arguments)}: {failure_reason(result.status, result.errors)}"
         )
-    return done.output
+    return result.output
 
 
-async def _items(kind: str, *listed: str) -> list[dict[str, Any]]:
+async def _items(kind: str, *arguments: str) -> list[dict[str, Any]]:
     """List the machine's chains or rules, raising Unavailable if `nft` fails."""
-    items = msgspec.json.decode(await _nft("-j", "-a", "list", *listed))["nftables"]
+    items = msgspec.json.decode(await _nft("-j", "-a", "list", *arguments))["nftables"]
     return [item[kind] for item in items if kind in item]
 
 

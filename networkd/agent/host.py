@@ -54,8 +54,8 @@ class Host:
             self._converged.clear()
         failed: dict[str, str] = {}
         for _ in range(PASSES_MAX):
-            failed, done = await self._reconcile_once(plan)
-            if not done:
+            failed, step_count = await self._reconcile_once(plan)
+            if not step_count:
                 break
         faults = plan.faults | self._clashes | failed
         faults |= await self._dnsmasqs.reconcile(plan.services, full=full)
@@ -113,9 +113,9 @@ class Host:
 
     async def _reconcile_once(self, plan: Plan) -> tuple[dict[str, str], int]:
         """Reconcile the unconverged namespaces once. Return the errors and the step count."""
-        making: list[Step] = []
-        wiring: list[Step] = []
-        clean: list[Namespace] = []
+        creation_steps: list[Step] = []
+        wiring_steps: list[Step] = []
+        converged: list[Namespace] = []
         failed: dict[str, str] = {}
         for space in plan.spaces.values():
             if self._converged.get(space.name) == space:
@@ -138,29 +138,29 @@ class Host:
             if created or wired:
                 # The namespace now matches neither its old plan nor its new one.
                 self._converged.pop(space.name, None)
-                making += created
-                wiring += wired
+                creation_steps += created
+                wiring_steps += wired
             else:
-                clean.append(space)
+                converged.append(space)
         # Record these before executing steps. A step in another namespace can remove an interface
         # here, such as one end of a veth pair.
-        self._converged.update({space.name: space for space in clean})
-        wrong = await self._kernel.execute(making)
+        self._converged.update({space.name: space for space in converged})
+        failures = await self._kernel.execute(creation_steps)
         # Enable nothing in a namespace whose rules failed to load.
-        open_spaces = {step.space for step, _ in wrong if isinstance(step, Rules)}
+        unprotected = {step.space for step, _ in failures if isinstance(step, Rules)}
         # The machine's rules control which senders may use the host's tunnels.
-        if MACHINE in open_spaces:
-            open_spaces.add(plan.host_space)
-        wrong += await self._kernel.execute(
-            step for step in wiring if step.space not in open_spaces
+        if MACHINE in unprotected:
+            unprotected.add(plan.host_space)
+        failures += await self._kernel.execute(
+            step for step in wiring_steps if step.space not in unprotected
         )
-        self.steps += len(making) + len(wiring)
+        self.steps += len(creation_steps) + len(wiring_steps)
         # If an object has several failures, keep the first, which is the most informative.
         failed |= {
             step.owner or step.space: f"{describe_step(step)}: {error}"
-            for step, error in wrong[::-1]
+            for step, error in failures[::-1]
         }
-        return failed, len(making) + len(wiring)
+        return failed, len(creation_steps) + len(wiring_steps)
 
     async def _remove_spaces(self, plan: Plan) -> None:
         for name in netns.list_namespaces(self._host_space):

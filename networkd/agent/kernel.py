@@ -110,7 +110,7 @@ class Kernel:
         listings = [
             await command.run("nft", "-s", "list", "table", family, name) for family, name in tables
         ]
-        return b"".join(done.output for done in listings)
+        return b"".join(result.output for result in listings)
 
     def discard_namespace(self, space: str) -> None:
         """Drop the cached state of a deleted namespace."""
@@ -122,14 +122,14 @@ class Kernel:
 
         Any change since the last observation counts, regardless of its cause.
         """
-        looked_at = list(spaces)
-        return await self._env.offload(lambda: list(filter(self._changes.has_changed, looked_at)))
+        candidates = list(spaces)
+        return await self._env.offload(lambda: list(filter(self._changes.has_changed, candidates)))
 
     async def drifted_namespaces(self, spaces: Iterable[Namespace]) -> list[str]:
         """Return the namespaces that are gone or whose rules or settings were altered."""
-        looked_at = [space for space in spaces if space.name != MACHINE]
+        candidates = [space for space in spaces if space.name != MACHINE]
         modified = await self._env.offload(
-            lambda: [space.name for space in looked_at if not self._is_unchanged(space)]
+            lambda: [space.name for space in candidates if not self._is_unchanged(space)]
         )
         if MACHINE in self._loaded and await self._unchanged_tables(MACHINE) is None:
             modified.append(MACHINE)
@@ -159,12 +159,12 @@ class Kernel:
 
         In the machine's namespace, which other clouds may share, only planned tables are listed.
         """
-        done = await command.run(
+        result = await command.run(
             *inside.command_in_namespace(space.name, "nft", "-j", "list", "tables")
         )
-        if done.status:
-            raise Unavailable("Rules", f"{space.name}: {done.errors}")
-        rows = [item.get("table") for item in msgspec.json.decode(done.output)["nftables"]]
+        if result.status:
+            raise Unavailable("Rules", f"{space.name}: {result.errors}")
+        rows = [item.get("table") for item in msgspec.json.decode(result.output)["nftables"]]
         existing = [(row["family"], row["name"]) for row in rows if row]
         planned = {(table.family, table.name) for table in space.tables}
         return [
@@ -232,14 +232,14 @@ class Kernel:
                 loaded = LoadedTables(before, {})
                 step = msgspec.structs.replace(step, known=())
             data = transaction(step).encode()
-            done = await command.run(
+            result = await command.run(
                 *inside.command_in_namespace(step.space, "nft", "-f", "-"), data=data
             )
             after = await self._generation(step.space)
         except RingstackError as error:
             return [(step, error.message)]
-        if done.status:  # The next attempt replaces the tables completely.
-            return [(step, done.errors[:500])]
+        if result.status:  # The next attempt replaces the tables completely.
+            return [(step, result.errors[:500])]
         if after <= before + 1:  # No other process changed the rules meanwhile.
             replaced = {(table.family, table.name): table for table in step.tables}
             unchanged = {

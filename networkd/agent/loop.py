@@ -50,20 +50,20 @@ class Loop:
     def __init__(
         self,
         env: Env,
-        control: ApiClient,
+        api: ApiClient,
         host: Host,
         host_config: HostConfig,
-        memory: StateFile,
+        state_file: StateFile,
         gauges: dict[str, float],
-        follow: Callable[[HostConfig], HostConfig],
+        refresh_config: Callable[[HostConfig], HostConfig],
     ) -> None:
         self._env = env
-        self._api = control
+        self._api = api
         self._host = host
         self._host_config = host_config
-        self._state_file = memory
+        self._state_file = state_file
         self._gauges = gauges  # Exported metrics.
-        self._refresh_config = follow  # Returns the refreshed host configuration.
+        self._refresh_config = refresh_config  # Returns the refreshed host configuration.
         self._changed = asyncio.Event()
         self.state: HostState | None = None
         self.metadata_ports = MetadataPorts(HostState("", ""))
@@ -147,12 +147,12 @@ class Loop:
         loop = asyncio.get_running_loop()
         end = loop.time() + wait_s
         while not self._changed.is_set():
-            left_s = end - loop.time()
+            remaining_s = end - loop.time()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(min(left_s, DRIFT_CHECK_S), 0.0)):
+                async with asyncio.timeout(max(min(remaining_s, DRIFT_CHECK_S), 0.0)):
                     await self._changed.wait()
             if not self._changed.is_set() and (
-                left_s <= DRIFT_CHECK_S or await self._host.has_drifted()
+                remaining_s <= DRIFT_CHECK_S or await self._host.has_drifted()
             ):
                 return False
         return True

@@ -33,9 +33,9 @@ async def serve(data: Path) -> None:
 
     While prerequisites are missing, log them and check again periodically.
     """
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     # Each guest connection uses a file descriptor.
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     installation = Installation(data)
     config = installation.config()
     env = RealEnv()
@@ -44,12 +44,12 @@ async def serve(data: Path) -> None:
     metrics_port = await daemon.serve_metrics(Metrics(lambda: gauges))
     missing = prerequisites.missing()
     daemon.report_ready({"metrics": metrics_port})
-    waiting = asyncio.create_task(daemon.wait_for_signal(stop))
+    stop_task = asyncio.create_task(daemon.wait_for_signal(stop))
     last_message = ""
     while missing and not stop.is_set():
         if last_message != (last_message := "; ".join(missing)):
             log.error("networking is unavailable on this machine: %s", last_message)
-        await asyncio.wait([waiting], timeout=PREREQUISITE_POLL_S)
+        await asyncio.wait([stop_task], timeout=PREREQUISITE_POLL_S)
         missing = prerequisites.missing()
     if stop.is_set():
         return
@@ -63,18 +63,18 @@ async def serve(data: Path) -> None:
 
     api = ServiceLink.to_api(env, installation)
     space = host_namespace(installation)
-    closed = settings.internal_port_ranges(installation, config)
+    closed_ports = settings.internal_port_ranges(installation, config)
     host_settings = settings.load(installation.data)
-    host_config = settings.build_host_config(host_settings, config, space, closed)
+    host_config = settings.build_host_config(host_settings, config, space, closed_ports)
     metadata = Metadata(env, api)
     host = Host(env, space, metadata)
-    memory = StateFile(installation.data / FILE)
-    follow = partial(settings.with_current_name_servers, settings=host_settings)
-    loop = Loop(env, ApiClient(api, config.node), host, host_config, memory, gauges, follow)
+    state_file = StateFile(installation.data / FILE)
+    refresh_config = partial(settings.with_current_name_servers, settings=host_settings)
+    loop = Loop(env, ApiClient(api, config.node), host, host_config, state_file, gauges, refresh_config)
     metadata.owner = loop.owner
-    works = (loop.poll_forever(), loop.reconcile_forever(), loop.heartbeat_forever())
-    tasks = [asyncio.create_task(work) for work in works]
-    await daemon.while_running(waiting, tasks)
+    coroutines = (loop.poll_forever(), loop.reconcile_forever(), loop.heartbeat_forever())
+    tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
+    await daemon.while_running(stop_task, tasks)
     for task in tasks:
         task.cancel()
     await metadata.stop()

@@ -125,8 +125,8 @@ class Metadata:
         bound_socket = await self._env.offload(
             lambda: call_in_namespace(listener.space, partial(_socket, listener.link))
         )
-        places = asyncio.Semaphore(CONCURRENT_PER_LINK_MAX)
-        server = HttpServer(partial(self._handle, listener.network, places))
+        link_slots = asyncio.Semaphore(CONCURRENT_PER_LINK_MAX)
+        server = HttpServer(partial(self._handle, listener.network, link_slots))
         await server.listen(listener=bound_socket)
         return MetadataListener(listener, bound_socket, server)
 
@@ -139,7 +139,7 @@ class Metadata:
         for port_id in list(self._listeners):
             await self.close(port_id)
 
-    async def _handle(self, network: str, places: asyncio.Semaphore, request: Request) -> Response:
+    async def _handle(self, network: str, link_slots: asyncio.Semaphore, request: Request) -> Response:
         port_id = self.owner(network, request.peer)
         if port_id is None:
             return text_response(404, "no server on this network matches the source address")
@@ -153,7 +153,7 @@ class Metadata:
         try:
             async with asyncio.timeout(READ_S):
                 body = await request.body.read_all(BODY_BYTES_MAX)
-            async with places, self._free:
+            async with link_slots, self._free:
                 return await self._forward(port_id, request, body)
         except TimeoutError:
             return text_response(408, "the request took too long to arrive")
@@ -177,7 +177,7 @@ class Metadata:
             raise Unavailable("Metadata", f"status {reply.status}")
         if reply.status == 404:
             return text_response(404, "metadata not found")
-        kind = reply.headers.get("content-type", "text/plain")
+        content_type = reply.headers.get("content-type", "text/plain")
         if request.method == "HEAD":
-            return Response(reply.status, [("Content-Type", kind)], length=len(reply.body))
-        return Response(reply.status, [("Content-Type", kind)], reply.body)
+            return Response(reply.status, [("Content-Type", content_type)], length=len(reply.body))
+        return Response(reply.status, [("Content-Type", content_type)], reply.body)

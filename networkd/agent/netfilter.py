@@ -128,9 +128,9 @@ def delete_connections(connections: Iterable[memoryview]) -> int:
 
     Connections that have already ended are not an error.
     """
-    left, count = iter(connections), 0
+    remaining, count = iter(connections), 0
     with _open_socket() as netlink:
-        while batch := [_delete_message(connection) for connection in islice(left, BATCH)]:
+        while batch := [_delete_message(connection) for connection in islice(remaining, BATCH)]:
             netlink.send(b"".join(batch))
             for _ in batch:
                 try:
@@ -155,16 +155,16 @@ def _delete_message(connection: memoryview) -> bytes:
 def flow(connection: memoryview) -> Flow:
     """Decode an IPv4 connection into the plan's `Flow`."""
     source, target, number, _, target_port = SIDE.unpack_from(connection)
-    far, near, _, answer_port, _ = SIDE.unpack_from(
+    reply_source, reply_target, _, reply_port, _ = SIDE.unpack_from(
         connection, ATTRIBUTE.unpack_from(connection)[0]
     )
-    ported = number in WITH_PORTS
+    has_ports = number in WITH_PORTS
     return Flow(
         NAMES.get(number, str(number)),
         socket.inet_ntoa(source),
         socket.inet_ntoa(target),
-        target_port if ported else ANY_PORT,
-        socket.inet_ntoa(far),
-        answer_port if ported else ANY_PORT,
-        socket.inet_ntoa(near),
+        target_port if has_ports else ANY_PORT,
+        socket.inet_ntoa(reply_source),
+        reply_port if has_ports else ANY_PORT,
+        socket.inet_ntoa(reply_target),
     )

@@ -50,7 +50,7 @@ def call_in_namespace(name: str, function: Callable[[], T]) -> T:
     """
     if name == MACHINE:
         return function()
-    home = os.open(CURRENT, os.O_RDONLY | os.O_CLOEXEC)
+    original = os.open(CURRENT, os.O_RDONLY | os.O_CLOEXEC)
     try:
         target = os.open(path_of(name), os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -60,6 +60,6 @@ def call_in_namespace(name: str, function: Callable[[], T]) -> T:
         try:
             return function()
         finally:
-            _set(home)
+            _set(original)
     finally:
-        os.close(home)
+        os.close(original)

@@ -88,16 +88,16 @@ def paths(kernel: Any, indexes: dict[int, str]) -> frozenset[Path]:
 
 def _paths(route: Any, destination: str, indexes: dict[int, str]) -> Iterator[Path]:
     """Yield the next hops of a route. A non-unicast route yields a path with no link."""
-    of_kernel, metric = route["proto"] == OF_KERNEL, route.get_attr("RTA_PRIORITY")
-    metric = 0 if of_kernel or metric in METRICS else metric
+    is_kernel_route, metric = route["proto"] == OF_KERNEL, route.get_attr("RTA_PRIORITY")
+    metric = 0 if is_kernel_route or metric in METRICS else metric
     if route["type"] != UNICAST:
-        if not of_kernel:
+        if not is_kernel_route:
             yield Path(destination, "", "", on_link=True, metric=metric)
         return
     for hop in route.get_attr("RTA_MULTIPATH") or [route]:
         via = hop.get_attr("RTA_GATEWAY") or ""
         index = hop["oif"] if "oif" in hop else hop.get_attr("RTA_OIF")
-        on_link = bool(hop["flags"] & ON_LINK) if via else not of_kernel
+        on_link = bool(hop["flags"] & ON_LINK) if via else not is_kernel_route
         yield Path(destination, via, indexes.get(index, ""), on_link=on_link, metric=metric)
 
 

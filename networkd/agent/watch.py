@@ -108,10 +108,10 @@ class Changes:
 class Watch:
     """Watcher that calls `gone` with the name of each interface a namespace loses."""
 
-    def __init__(self, env: Env, space: str, gone: Callable[[str], None]) -> None:
+    def __init__(self, env: Env, space: str, on_removed: Callable[[str], None]) -> None:
         self._env = env
         self._space = space
-        self._gone = gone
+        self._gone = on_removed
         self._socket: socket.socket | None = None
 
     async def ensure(self) -> None:

@@ -58,13 +58,13 @@ class AddressGroups(Resource):
 
     def routes(self) -> list[Route]:
         """Return the standard routes plus those that add and remove addresses."""
-        single = f"{self.path}/{{id}}"
+        item_path = f"{self.path}/{{id}}"
         return [
             *super().routes(),
-            Route("PUT", f"{single}/add_addresses", "add_addresses", self.add, 200, _any),
+            Route("PUT", f"{item_path}/add_addresses", "add_addresses", self.add, 200, _any),
             Route(
                 "PUT",
-                f"{single}/remove_addresses",
+                f"{item_path}/remove_addresses",
                 "remove_addresses",
                 self.remove_addresses,
                 200,
@@ -162,8 +162,8 @@ class AddressGroups(Resource):
                     "AddressesNotFound",
                     f"Addresses {', '.join(unknown)} not found in the address group {row['id']}.",
                 )
-            gone = set(requested)
-            rest = [address for address in row["addresses"] if address not in gone]
+            removed = set(requested)
+            rest = [address for address in row["addresses"] if address not in removed]
             return await self._change(db, call, row, rest)
 
 

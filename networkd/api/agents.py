@@ -61,7 +61,7 @@ def view_of(row: Row) -> View:
         }
     if row["kind"] == L3_AGENT:
         settings = {"agent_mode": "legacy", "routers": len(reported["routers"])}
-    zoned = row["kind"] in {L3_AGENT, DHCP_AGENT}
+    has_zone = row["kind"] in {L3_AGENT, DHCP_AGENT}
     return {
         "id": row["id"],
         "agent_type": row["kind"],
@@ -70,7 +70,7 @@ def view_of(row: Row) -> View:
         "host": row["host"],
         "admin_state_up": row["admin_state_up"],
         "alive": row["_alive"],
-        "availability_zone": ZONE if zoned else None,
+        "availability_zone": ZONE if has_zone else None,
         "description": row["description"],
         "created_at": format_agent_time(row["created_us"]),
         "started_at": format_agent_time(reported["started_us"]),
@@ -95,25 +95,25 @@ class Agents:
 
     def routes(self) -> list[Route]:
         """Return the routes for agents and scheduling."""
-        many, single = "/v2.0/agents", "/v2.0/agents/{id}"
+        collection_path, item_path = "/v2.0/agents", "/v2.0/agents/{id}"
         return [
-            Route("GET", many, "get_agent", self.list),
-            Route("GET", single, "get_agent", self.show),
-            Route("PUT", single, "update_agent", self.update, 200, _any),
-            Route("DELETE", single, "delete_agent", self.remove, 204),
-            Route("GET", f"{single}/l3-routers", "get_l3-routers", self.list_routers),
-            Route("POST", f"{single}/l3-routers", "create_l3-router", self.add_router, 201, _any),
+            Route("GET", collection_path, "get_agent", self.list),
+            Route("GET", item_path, "get_agent", self.show),
+            Route("PUT", item_path, "update_agent", self.update, 200, _any),
+            Route("DELETE", item_path, "delete_agent", self.remove, 204),
+            Route("GET", f"{item_path}/l3-routers", "get_l3-routers", self.list_routers),
+            Route("POST", f"{item_path}/l3-routers", "create_l3-router", self.add_router, 201, _any),
             Route(
                 "DELETE",
-                f"{single}/l3-routers/{{router_id}}",
+                f"{item_path}/l3-routers/{{router_id}}",
                 "delete_l3-router",
                 self.remove_router,
                 204,
             ),
-            Route("GET", f"{single}/dhcp-networks", "get_dhcp-networks", self.list_networks),
+            Route("GET", f"{item_path}/dhcp-networks", "get_dhcp-networks", self.list_networks),
             Route(
                 "POST",
-                f"{single}/dhcp-networks",
+                f"{item_path}/dhcp-networks",
                 "create_dhcp-network",
                 self.add_network,
                 201,
@@ -121,7 +121,7 @@ class Agents:
             ),
             Route(
                 "DELETE",
-                f"{single}/dhcp-networks/{{network_id}}",
+                f"{item_path}/dhcp-networks/{{network_id}}",
                 "delete_dhcp-network",
                 self.remove_network,
                 204,

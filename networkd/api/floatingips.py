@@ -86,31 +86,31 @@ class FloatingIps(Resource):
 
     async def render_views(self, db: Connection, floating_rows: list[Row]) -> list[View]:
         """Render floating IPs with their port details and the status that hosts report."""
-        inner = [row["port_id"] for row in floating_rows if row["port_id"]]
+        port_ids = [row["port_id"] for row in floating_rows if row["port_id"]]
         targets = {
             row["id"]: row
-            for part in ports.chunk_ids(inner)
+            for part in ports.chunk_ids(port_ids)
             for row in await rows.fetch_all(
                 db, sa.select(port.port).where(port.port.c.id.in_(part))
             )
         }
-        home = router.router.c
-        up = sa.select(home.id).where(
-            home.up, home.id.in_({row["router_id"] for row in floating_rows} - {None})
+        router_columns = router.router.c
+        up = sa.select(router_columns.id).where(
+            router_columns.up, router_columns.id.in_({row["router_id"] for row in floating_rows} - {None})
         )
         active_routers = {str(name) for name in (await db.execute(up)).scalars()}
         faults = await hosts.faults(db)
-        troubled = {row["id"] for row in floating_rows if row["id"] in faults}
+        failed_ids = {row["id"] for row in floating_rows if row["id"] in faults}
         forwarded: dict[str, list[View]] = {}
         for part in ports.chunk_ids(row["id"] for row in floating_rows):
             for forwarding in await floating_ips.get_forwardings(db, *part):
                 forwarded.setdefault(forwarding["floatingip_id"], []).append(summary(forwarding))
                 if forwarding["id"] in faults:
-                    troubled.add(forwarding["floatingip_id"])
+                    failed_ids.add(forwarding["floatingip_id"])
         return [
             {
                 **self._view(row, row["router_id"] in active_routers),
-                **({"status": ERROR} if row["id"] in troubled else {}),
+                **({"status": ERROR} if row["id"] in failed_ids else {}),
                 "port_details": {name: targets[row["port_id"]][name] for name in DETAILS}
                 if row["port_id"] in targets
                 else None,
@@ -120,7 +120,7 @@ class FloatingIps(Resource):
         ]
 
     def _view(self, row: Row, router_is_up: bool) -> View:  # noqa: FBT001
-        plain_ones = (
+        columns = (
             "floating_network_id",
             "floating_ip_address",
             "port_id",
@@ -132,7 +132,7 @@ class FloatingIps(Resource):
         )
         return {
             **standard_view(row),
-            **{name: row[name] for name in plain_ones},
+            **{name: row[name] for name in columns},
             "status": "ACTIVE" if row["router_id"] and router_is_up else "DOWN",
         }
 
@@ -159,36 +159,36 @@ class FloatingIps(Resource):
         external_port, allocated_address = await floating_ips.create_external_port(
             db, self.service, name, fixed_ip
         )
-        inside = await self._resolve_target(db, context, {**values, "id": ""}, values)
+        target = await self._resolve_target(db, context, {**values, "id": ""}, values)
         row = {
             **self.new_row(values),
             "floating_ip_address": allocated_address,
             "floating_port_id": external_port["id"],
-            "port_id": inside.port_id,
-            "fixed_ip_address": inside.address,
-            "router_id": inside.router_id,
+            "port_id": target.port_id,
+            "fixed_ip_address": target.address,
+            "router_id": target.router_id,
         }
         await rows.insert(db, self.table, row)
         changed(db, "floating_ip", row["id"])
         happened(db, "floating_ip", "create", row)
         await rows.update(db, ports.TABLE, external_port["id"], {"device_id": row["id"]})
-        await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, inside.port_id)
+        await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, target.port_id)
         return str(row["id"])
 
     async def _resolve_target(
         self, db: Connection, context: RequestContext, row: Row, values: Row
     ) -> InternalTarget:
-        port_id, text_ = values.get("port_id"), values.get("fixed_ip_address")
+        port_id, fixed_address = values.get("port_id"), values.get("fixed_ip_address")
         if port_id is None:
-            if text_ is not None:
+            if fixed_address is not None:
                 raise bad_request("fixed_ip_address cannot be specified without a port_id")
             return InternalTarget()
-        inner = await ports.get(db, port_id)
-        is_owned = inner["project_id"] in {row["project_id"], context.identity.project_id}
+        internal_port = await ports.get(db, port_id)
+        is_owned = internal_port["project_id"] in {row["project_id"], context.identity.project_id}
         if not is_owned and not context.is_allowed("context_is_admin"):
-            home = await networks.get(db, inner["network_id"])
+            port_network = await networks.get(db, internal_port["network_id"])
             if not context.is_allowed(
-                "get_port", of={**inner, "network:project_id": home["project_id"]}
+                "get_port", of={**internal_port, "network:project_id": port_network["project_id"]}
             ):
                 raise resource_not_found("Port", port_id)
             raise bad_request(
@@ -196,7 +196,7 @@ class FloatingIps(Resource):
                 "owned by a different project"
             )
         network_id = row["floating_network_id"]
-        return await floating_ips.resolve_target(db, network_id, inner, text_, own=row["id"])
+        return await floating_ips.resolve_target(db, network_id, internal_port, fixed_address, own=row["id"])
 
     async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
         """Update a floating IP. A null `port_id` disassociates it from its port."""
@@ -213,17 +213,17 @@ class FloatingIps(Resource):
                     "with a port.",
                 )
             if "port_id" in changes or changes.get("fixed_ip_address") is not None:
-                inside = await self._resolve_target(db, context, row, association)
+                target = await self._resolve_target(db, context, row, association)
                 columns |= {
-                    "port_id": inside.port_id,
-                    "fixed_ip_address": inside.address,
-                    "router_id": row["router_id"] if forwards else inside.router_id,
+                    "port_id": target.port_id,
+                    "fixed_ip_address": target.address,
+                    "router_id": row["router_id"] if forwards else target.router_id,
                 }
         if columns:
             await ports.change_floating(db, columns, self.table.c.id == row["id"])
         if columns.get("port_id", row["port_id"]) != row["port_id"]:
-            concerned = (row["port_id"], columns["port_id"])
-            await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, *concerned)
+            affected_ports = (row["port_id"], columns["port_id"])
+            await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, *affected_ports)
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
         """Delete a floating IP and its external port, unless it has port forwardings."""
@@ -359,26 +359,26 @@ class Forwardings(Resource):
             Fault: 400 for an invalid or overlapping forwarding, 404 if the port is not found, or
                 409 if the address has a floating IP.
         """
-        inner = await ports.get(db, row["internal_port_id"])
-        is_owned = inner["project_id"] in {parent["project_id"], context.identity.project_id}
+        internal_port = await ports.get(db, row["internal_port_id"])
+        is_owned = internal_port["project_id"] in {parent["project_id"], context.identity.project_id}
         if not is_owned and not context.is_allowed("context_is_admin"):
-            raise resource_not_found("Port", inner["id"])
-        port_addresses = (await ports.get_addresses(db, [inner["id"]])).get(inner["id"], [])
+            raise resource_not_found("Port", internal_port["id"])
+        port_addresses = (await ports.get_addresses(db, [internal_port["id"]])).get(internal_port["id"], [])
         requested_address = row.get("internal_ip_address")
-        four = [
+        ipv4 = [
             candidate
             for candidate in port_addresses
             if ":" not in candidate.address and requested_address in {None, candidate.address}
         ]
-        if not four:
+        if not ipv4:
             raise bad_request(
-                f"Port {inner['id']} does not have the IPv4 address "
+                f"Port {internal_port['id']} does not have the IPv4 address "
                 f"{requested_address or 'needed'}."
             )
-        row["internal_ip_address"] = four[0].address
-        outside = parent["floating_network_id"]
-        router_id = await floating_ips.router_between(db, outside, inner["id"], four[0])
-        await self._check_unpointed(db, inner["id"], four[0].address)
+        row["internal_ip_address"] = ipv4[0].address
+        external_network_id = parent["floating_network_id"]
+        router_id = await floating_ips.router_between(db, external_network_id, internal_port["id"], ipv4[0])
+        await self._check_unpointed(db, internal_port["id"], ipv4[0].address)
         others = await floating_ips.get_forwardings(db, parent["id"])
         if (
             count_shifted_ports(row)
@@ -393,8 +393,8 @@ class Forwardings(Resource):
                 f"At most {SHIFTED_MAX} ports of a floating IP can be forwarded in ranges "
                 "with different internal port numbers."
             )
-        alone = all(forwarding["id"] == row["id"] for forwarding in others)
-        if not alone and parent["router_id"] not in {None, router_id}:
+        is_only = all(forwarding["id"] == row["id"] for forwarding in others)
+        if not is_only and parent["router_id"] not in {None, router_id}:
             raise bad_request("All port forwardings of a floating IP must use the same router.")
         for other in others:
             if other["id"] == row["id"] or other["protocol"] != row["protocol"]:
@@ -406,7 +406,7 @@ class Forwardings(Resource):
                 raise bad_request(
                     f"Port forwarding {other['id']} already uses some of these external ports."
                 )
-            if other["internal_ip_address"] == four[0].address and (
+            if other["internal_ip_address"] == ipv4[0].address and (
                 other["internal_first"] <= row["internal_last"]
                 and row["internal_first"] <= other["internal_last"]
             ):
@@ -479,10 +479,10 @@ def port_bounds(values: Row) -> dict[str, int]:
             raise bad_request(f"{side}_port or {side}_port_range must be given.")
         low, _, high = (range_text or f"{single}:{single}").partition(":")
         bounds |= {f"{side}_first": int(low), f"{side}_last": int(high)}
-    outer = bounds["external_first"], bounds["external_last"]
-    inner_ports = bounds["internal_first"], bounds["internal_last"]
+    external_ports = bounds["external_first"], bounds["external_last"]
+    internal_ports = bounds["internal_first"], bounds["internal_last"]
     try:
-        Forwarding("", "", "", outer, "", inner_ports).check()
+        Forwarding("", "", "", external_ports, "", internal_ports).check()
     except ValueError as error:
         raise bad_request(f"Invalid port forwarding: {error}.") from None
     return bounds

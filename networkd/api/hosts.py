@@ -71,22 +71,22 @@ class Hosts:
         """
         name, known_version = self._name(call), call.query.get("seen")
         try:
-            left_s = min(max(float(call.query.get("wait_s") or 0), 0.0), WAIT_S_MAX)
+            remaining_s = min(max(float(call.query.get("wait_s") or 0), 0.0), WAIT_S_MAX)
         except ValueError:
             raise bad_request("wait_s must be a number of seconds.") from None
         changes, loop = self._service.changes, asyncio.get_running_loop()
         # If several processes may share the database, each must poll to notice the others' changes.
-        alone = self._service.database.sqlite
+        is_single_process = self._service.database.sqlite
         while True:
-            mark, began = changes.feed.mark, loop.time()
+            mark, started = changes.feed.mark, loop.time()
             if not await self._is_current(name, known_version):
                 desired = await self._build_state(name)
                 if desired.version != known_version:
                     return ApiResponse(msgspec.json.encode(desired))
-            if left_s <= 0:
+            if remaining_s <= 0:
                 return ApiResponse(msgspec.json.encode(HostState(known_version or "", name)))
-            await changes.feed.wait(left_s if alone else min(left_s, RECHECK_S), mark)
-            left_s -= loop.time() - began
+            await changes.feed.wait(remaining_s if is_single_process else min(remaining_s, RECHECK_S), mark)
+            remaining_s -= loop.time() - started
 
     async def _is_current(self, name: str, version: str | None) -> bool:
         """Return True if the change log shows that a host's version is still current."""

@@ -43,9 +43,9 @@ class Page(NamedTuple):
 
 def parse_boolean(text: str, name: str) -> bool:
     """Parse a boolean query parameter, raising a 400 fault if it is invalid."""
-    read = text.strip().lower()
-    if read in TRUE or read in FALSE:
-        return read in TRUE
+    normalised = text.strip().lower()
+    if normalised in TRUE or normalised in FALSE:
+        return normalised in TRUE
     raise malformed(
         f"Invalid input for {name}. Reason: '{text[:80]}' cannot be converted to boolean."
     )
@@ -192,14 +192,14 @@ def page(views: Iterable[View], query: ListQuery) -> Page:
         matches = matches[at + 1 :]
     if matches and "id" not in matches[0]:
         return Page(matches, more_after=False, more_before=False)
-    short = query.limit is not None and len(matches) < query.limit
+    is_partial = query.limit is not None and len(matches) < query.limit
     matches = matches[: query.limit]
     if query.reverse:
         matches.reverse()
     return Page(
         matches,
-        more_after=query.reverse or not short,
-        more_before=not query.reverse or not short,
+        more_after=query.reverse or not is_partial,
+        more_before=not query.reverse or not is_partial,
     )
 
 

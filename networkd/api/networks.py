@@ -90,11 +90,11 @@ class Networks(Resource):
             statement = columns.where(table.c.network_id.in_(part))
             for network_id, subnet_id in (await db.execute(statement)).all():
                 subnets.setdefault(network_id, []).append(subnet_id)
-        carried, faults = await networks.get_physical_mtus(db), await hosts.faults(db)
+        physical_mtus, faults = await networks.get_physical_mtus(db), await hosts.faults(db)
         return [
             {
                 **self._view(row, subnets.get(row["id"], [])),
-                "mtu": networks.mtu_of(row, carried),
+                "mtu": networks.mtu_of(row, physical_mtus),
                 "status": ERROR
                 if not faults.keys().isdisjoint([row["id"], *subnets.get(row["id"], [])])
                 else ACTIVE,
@@ -136,12 +136,12 @@ class Networks(Resource):
             for item in items
         ):
             return await super().create_all(db, context, items)
-        numbers, carried = (
+        numbers, physical_mtus = (
             await networks.free_numbers(db, len(items)),
             await networks.get_physical_mtus(db),
         )
         new_rows = [
-            self._new_network(item, {"kind": VXLAN, "physical": "", "number": number}, carried)
+            self._new_network(item, {"kind": VXLAN, "physical": "", "number": number}, physical_mtus)
             for item, number in zip(items, numbers, strict=True)
         ]
         await rows.insert_all(db, self.table, new_rows)
@@ -161,12 +161,12 @@ class Networks(Resource):
             await security_groups.ensure_default(db, self.service, values["project_id"])
         return str(row["id"])
 
-    def _new_network(self, values: Row, segment: Row, carried: Mapping[str, int]) -> Row:
+    def _new_network(self, values: Row, segment: Row, physical_mtus: Mapping[str, int]) -> Row:
         return {
             **self.new_row(values),
             **segment,
             "external": values["router:external"],
-            "mtu": chosen_mtu(values.get("mtu", 0), segment, carried),
+            "mtu": chosen_mtu(values.get("mtu", 0), segment, physical_mtus),
         }
 
     async def _segment(self, db: Connection, values: Row) -> Row:
@@ -266,7 +266,7 @@ class Networks(Resource):
         await rows.delete(db, self.table, self.table.c.id == row["id"])
 
 
-def chosen_mtu(requested_mtu: int, segment: Row, carried: Mapping[str, int]) -> int:
+def chosen_mtu(requested_mtu: int, segment: Row, physical_mtus: Mapping[str, int]) -> int:
     """Return the requested MTU, or the default for the network type if it is 0.
 
     Raises:
@@ -275,9 +275,9 @@ def chosen_mtu(requested_mtu: int, segment: Row, carried: Mapping[str, int]) -> 
     kind = segment["kind"]
     if not requested_mtu:
         return MTU_DEFAULT[kind]
-    most = MTU_MAX[kind] if kind == LOCAL else carried.get(segment["physical"], MTU_MAX[kind])
-    if requested_mtu > most:
-        raise invalid(f"Requested MTU {requested_mtu} is larger than {most}.")
+    maximum = MTU_MAX[kind] if kind == LOCAL else physical_mtus.get(segment["physical"], MTU_MAX[kind])
+    if requested_mtu > maximum:
+        raise invalid(f"Requested MTU {requested_mtu} is larger than {maximum}.")
     if requested_mtu < MTU_MIN[4]:
         raise invalid(f"Requested MTU {requested_mtu} is smaller than {MTU_MIN[4]}.")
     return requested_mtu

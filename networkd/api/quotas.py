@@ -27,15 +27,15 @@ class Quotas:
 
     def routes(self) -> list[Route]:
         """Return the quota routes."""
-        many, single = "/v2.0/quotas", "/v2.0/quotas/{id}"
+        collection_path, item_path = "/v2.0/quotas", "/v2.0/quotas/{id}"
         return [
-            Route("GET", many, "get_quota", self.list),
-            Route("GET", single, "get_quota", self.show),
-            Route("GET", f"{single}/default", "get_quota", self.default),
-            Route("GET", f"{single}/details", "get_quota", self.details),
-            Route("GET", f"{single}/details.json", "get_quota", self.details),
-            Route("PUT", single, "update_quota", self.update, 200, _any),
-            Route("DELETE", single, "delete_quota", self.reset, 204),
+            Route("GET", collection_path, "get_quota", self.list),
+            Route("GET", item_path, "get_quota", self.show),
+            Route("GET", f"{item_path}/default", "get_quota", self.default),
+            Route("GET", f"{item_path}/details", "get_quota", self.details),
+            Route("GET", f"{item_path}/details.json", "get_quota", self.details),
+            Route("PUT", item_path, "update_quota", self.update, 200, _any),
+            Route("DELETE", item_path, "delete_quota", self.reset, 204),
         ]
 
     def _project(self, call: ApiRequest, *, reads: bool = False) -> str:

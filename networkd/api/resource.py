@@ -118,15 +118,15 @@ class Resource:
 
     def routes(self) -> list[Route]:
         """Return the standard routes of the resource type."""
-        single, rule_name, many = f"{self.path}/{{id}}", self.rule_suffix, self.path
+        item_path, rule_name, collection_path = f"{self.path}/{{id}}", self.rule_suffix, self.path
         standard = [
-            Route("GET", many, f"get_{rule_name}", self.list),
-            Route("POST", many, f"create_{rule_name}", self.post, 201, _object),
-            Route("GET", single, f"get_{rule_name}", self.show),
-            Route("DELETE", single, f"delete_{rule_name}", self.remove, 204),
+            Route("GET", collection_path, f"get_{rule_name}", self.list),
+            Route("POST", collection_path, f"create_{rule_name}", self.post, 201, _object),
+            Route("GET", item_path, f"get_{rule_name}", self.show),
+            Route("DELETE", item_path, f"delete_{rule_name}", self.remove, 204),
         ]
         if self.updatable:
-            standard.append(Route("PUT", single, f"update_{rule_name}", self.put, 200, _object))
+            standard.append(Route("PUT", item_path, f"update_{rule_name}", self.put, 200, _object))
         return standard
 
     # Hooks for subclasses.
@@ -228,16 +228,16 @@ class Resource:
         target = target_of(view)
 
         def may(rule: str) -> bool:
-            about = (
+            cache_key = (
                 rule,
                 target.get("project_id"),
                 target["shared"],
                 target.get("router:external"),
                 repr(view.get("_target")),
             )
-            if about not in decisions:
-                decisions[about] = context.is_allowed(rule, of=target)
-            return decisions[about]
+            if cache_key not in decisions:
+                decisions[cache_key] = context.is_allowed(rule, of=target)
+            return decisions[cache_key]
 
         if not may(f"get_{self.rule_suffix}"):
             return None
@@ -315,7 +315,7 @@ class Resource:
             elif name in self.flags:
                 booleans = [parse_boolean(value, name) for value in values]
                 conditions.append(self.table.c[self.flags[name]].in_(booleans))
-        remembered: dict[Any, bool] = {}
+        decisions: dict[Any, bool] = {}
         async with self.service.database.read() as db:
             all_views = await self.render_views(
                 db, await rows.fetch_all(db, sa.select(self.table).where(*conditions))
@@ -323,7 +323,7 @@ class Resource:
         views = [
             view
             async for full_view in in_turns(all_views, LIST_BATCH_SIZE)
-            if (view := self._visible(call, full_view, remembered)) is not None
+            if (view := self._visible(call, full_view, decisions)) is not None
         ]
         return list_response(call, self.plural, page(views, query))
 
@@ -344,8 +344,8 @@ class Resource:
         """Create one resource, or several in one transaction."""
         call.absence_is_open = True
         await self.prepare(call)
-        many = set(call.body) == {self.plural}
-        items = call.body[self.plural] if many else [self._unwrap_body(call)]
+        is_bulk = set(call.body) == {self.plural}
+        items = call.body[self.plural] if is_bulk else [self._unwrap_body(call)]
         if not isinstance(items, list) or not items:
             raise malformed("Resources required")
         if len(items) > BULK_MAX:
@@ -355,7 +355,7 @@ class Resource:
             names = await self.create_checked(db, call, requests)
             await notify_hosts(db, self.service, self.singular, *names)
             created = await self.render_many(db, call, names)
-        return {self.plural: created} if many else {self.singular: created[0]}
+        return {self.plural: created} if is_bulk else {self.singular: created[0]}
 
     def _unwrap_body(self, call: ApiRequest) -> Any:
         if set(call.body) != {self.singular}:
@@ -395,11 +395,11 @@ class Resource:
         for values, names in requests:
             project_id = values["project_id"]
             counts[project_id] += 1
-            around = await self.policy_attributes(db, context, values)
-            target = {**values, "tenant_id": project_id, **around}
-            about = repr((names, target))
-            if about not in permitted:
-                permitted.add(about)
+            extra_attributes = await self.policy_attributes(db, context, values)
+            target = {**values, "tenant_id": project_id, **extra_attributes}
+            cache_key = repr((names, target))
+            if cache_key not in permitted:
+                permitted.add(cache_key)
                 self.permit(context, f"create_{self.rule_suffix}", target)
                 explicit = {name: values[name] for name in names}
                 self._permit_attributes(context, "create", explicit, target)

@@ -86,11 +86,11 @@ class Routers(Resource):
 
     def routes(self) -> list[Route]:
         """Return the standard routes plus the actions for interfaces and extra routes."""
-        single = f"{self.path}/{{id}}"
+        item_path = f"{self.path}/{{id}}"
         return [
             *super().routes(),
             *(
-                Route("PUT", f"{single}/{name}", name, handler, 200, _any_object)
+                Route("PUT", f"{item_path}/{name}", name, handler, 200, _any_object)
                 for name, handler in (
                     ("add_router_interface", self.add_interface),
                     ("remove_router_interface", self.remove_interface),
@@ -215,8 +215,8 @@ class Routers(Resource):
         has rejected this since bug 1757482. Ringstack also rejects it when the interface is added
         by port.
         """
-        home = await networks.get(db, network_id)
-        if home["project_id"] != context.identity.project_id and not context.is_allowed(
+        network_row = await networks.get(db, network_id)
+        if network_row["project_id"] != context.identity.project_id and not context.is_allowed(
             "context_is_admin"
         ):
             raise bad_request(
@@ -273,9 +273,9 @@ class Routers(Resource):
             changing(db, self.service, self.singular, name),
         ):
             row = await self._for_action(db, call)
-            for leg in await routers.get_interfaces(db, row["id"], INTERFACE):
-                subnet_ids = [choice.subnet_id for choice in leg.addresses]
-                if port_id and leg.port["id"] != port_id:
+            for interface in await routers.get_interfaces(db, row["id"], INTERFACE):
+                subnet_ids = [choice.subnet_id for choice in interface.addresses]
+                if port_id and interface.port["id"] != port_id:
                     continue
                 if subnet_id and subnet_id not in subnet_ids:
                     if port_id:
@@ -285,14 +285,14 @@ class Routers(Resource):
                             "SubnetMismatchForPort",
                         )
                     continue
-                gone = [subnet_id] if subnet_id else subnet_ids
+                removed = [subnet_id] if subnet_id else subnet_ids
                 if port_id:
-                    await routers.check_removable(db, row, leg, set(subnet_ids))
-                    await ports.drop(db, leg.port["id"])
+                    await routers.check_removable(db, row, interface, set(subnet_ids))
+                    await ports.drop(db, interface.port["id"])
                 else:
-                    await routers.remove_subnet(db, row, leg, gone[0])
+                    await routers.remove_subnet(db, row, interface, removed[0])
                 await touch(db, self.service, self.table, row["id"])
-                return _interface_view(row, leg.port, gone)
+                return _interface_view(row, interface.port, removed)
             if port_id:
                 raise NetworkFault(
                     404,
@@ -342,13 +342,13 @@ def _route(route: dict[str, str]) -> tuple[Net, str]:
     return ipaddress.ip_network(route["destination"]), route["nexthop"]
 
 
-def _interface_view(row: Row, leg: Row, subnet_ids: list[str]) -> dict[str, Any]:
+def _interface_view(row: Row, interface: Row, subnet_ids: list[str]) -> dict[str, Any]:
     return {
         "id": row["id"],
         "project_id": row["project_id"],
         "tenant_id": row["project_id"],
-        "port_id": leg["id"],
-        "network_id": leg["network_id"],
+        "port_id": interface["id"],
+        "network_id": interface["network_id"],
         "subnet_id": subnet_ids[0],
         "subnet_ids": subnet_ids,
         "tags": row["tags"],

@@ -39,7 +39,7 @@ from networkd.tables import port, security_group
 
 def rule_view(row: Row, group: Row) -> View:
     """Return the API representation of a security group rule."""
-    plain_ones = (
+    columns = (
         "security_group_id",
         "direction",
         "ethertype",
@@ -52,7 +52,7 @@ def rule_view(row: Row, group: Row) -> View:
     )
     return {
         **standard_view(row),
-        **{name: row[name] for name in plain_ones},
+        **{name: row[name] for name in columns},
         "normalized_cidr": security.normalize_prefix(row["remote_ip_prefix"]),
         "belongs_to_default_sg": group["is_default"],
         "_target": {"security_group:project_id": group["project_id"]},
@@ -189,12 +189,12 @@ class SecurityGroupRules(Resource):
     async def render_views(self, db: Connection, rule_rows: list[Row]) -> list[View]:
         """Render rules with the policy attributes of their groups."""
         table = security_group.security_group
-        homes: dict[str, Row] = {}
+        groups_by_id: dict[str, Row] = {}
         for row in rule_rows:
             name = row["security_group_id"]
-            if name not in homes:
-                homes[name] = await rows.by_id(db, table, name) or {}
-        return [rule_view(row, homes[row["security_group_id"]]) for row in rule_rows]
+            if name not in groups_by_id:
+                groups_by_id[name] = await rows.by_id(db, table, name) or {}
+        return [rule_view(row, groups_by_id[row["security_group_id"]]) for row in rule_rows]
 
     async def policy_attributes(
         self, db: Connection, context: RequestContext, values: Row
@@ -217,15 +217,15 @@ class SecurityGroupRules(Resource):
                 await self._group(db, context, item["remote_group_id"])
             if item["remote_address_group_id"] is not None:
                 await self._address_group(db, context, item["remote_address_group_id"])
-            beside = rules_by_group[item["security_group_id"]]
-            for other in beside:
+            group_rules = rules_by_group[item["security_group_id"]]
+            for other in group_rules:
                 if security.are_equivalent(other, item):
                     raise in_use(
                         "SecurityGroupRuleExists",
                         f"Security group rule already exists. Rule id is {other['id']}.",
                     )
             row = self.new_row(item)
-            beside.append(row)
+            group_rules.append(row)
             new_rows.append(row)
         for project_id, count in Counter(item["project_id"] for item in items).items():
             await quotas.check(db, project_id, "security_group_rule", count)
@@ -235,22 +235,22 @@ class SecurityGroupRules(Resource):
 
     async def _group(self, db: Connection, context: RequestContext, name: str) -> Row:
         """Return a visible security group, cached per request, or raise a 404 fault."""
-        about = ("security_group", name)
-        if about not in context.known:
+        cache_key = ("security_group", name)
+        if cache_key not in context.known:
             group = await security_groups.get(db, name)
             if not context.is_allowed("get_security_group", of=group):
                 raise resource_not_found("Security group", group["id"])
-            context.known[about] = group
-        return context.known[about]
+            context.known[cache_key] = group
+        return context.known[cache_key]
 
     async def _address_group(self, db: Connection, context: RequestContext, name: str) -> None:
-        about = ("address_group", name)
-        if about in context.known:
+        cache_key = ("address_group", name)
+        if cache_key in context.known:
             return
         row = await rows.by_id(db, security_group.address_group, name)
         if row is None or not context.is_allowed("get_address_group", of=row):
             raise resource_not_found("Address group", name)
-        context.known[about] = row
+        context.known[cache_key] = row
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
         """Delete a rule and increment the revision of its group."""

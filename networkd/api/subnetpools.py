@@ -72,13 +72,13 @@ class SubnetPools(Resource):
 
     def routes(self) -> list[Route]:
         """Return the standard routes plus those that add and remove prefixes."""
-        single = f"{self.path}/{{id}}"
+        item_path = f"{self.path}/{{id}}"
         return [
             *super().routes(),
-            Route("PUT", f"{single}/add_prefixes", "add_prefixes", self.add, 200, _any),
+            Route("PUT", f"{item_path}/add_prefixes", "add_prefixes", self.add, 200, _any),
             Route(
                 "PUT",
-                f"{single}/remove_prefixes",
+                f"{item_path}/remove_prefixes",
                 "remove_prefixes",
                 self.remove_prefixes,
                 200,
@@ -92,7 +92,7 @@ class SubnetPools(Resource):
 
     async def render_views(self, db: Connection, pool_rows: list[Row]) -> list[View]:
         del db
-        plain_ones = (
+        columns = (
             "name",
             "prefixes",
             "default_quota",
@@ -104,7 +104,7 @@ class SubnetPools(Resource):
         return [
             {
                 **standard_view(row),
-                **{name: row[name] for name in plain_ones},
+                **{name: row[name] for name in columns},
                 # Strings, as in the API reference.
                 **{name: str(row[name]) for name in LENGTHS},
                 "address_scope_id": None,
@@ -118,16 +118,16 @@ class SubnetPools(Resource):
         if not values["prefixes"]:
             raise bad_request("Empty subnet pool prefix list.", "EmptySubnetPoolPrefixList")
         net = ipaddress.ip_network(values["prefixes"][0])
-        least = values.get("min_prefixlen")
-        most = values.get("max_prefixlen")
-        least = SMALLEST[net.version] if least is None else least
-        usual = values.get("default_prefixlen")
+        min_length = values.get("min_prefixlen")
+        max_length = values.get("max_prefixlen")
+        min_length = SMALLEST[net.version] if min_length is None else min_length
+        default_length = values.get("default_prefixlen")
         row = {
             **self.new_row(values),
             "ip_version": net.version,
-            "min_prefixlen": least,
-            "max_prefixlen": net.max_prefixlen if most is None else most,
-            "default_prefixlen": least if usual is None else usual,
+            "min_prefixlen": min_length,
+            "max_prefixlen": net.max_prefixlen if max_length is None else max_length,
+            "default_prefixlen": min_length if default_length is None else default_length,
         }
         row["prefixes"] = subnets.check_prefixes(row)
         if row["is_default"]:
@@ -161,10 +161,10 @@ class SubnetPools(Resource):
         }
         after = {**row, **columns}
         columns["prefixes"] = subnets.check_prefixes(after)
-        lost = first_uncovered(row["prefixes"], columns["prefixes"])
-        if lost is not None:
+        uncovered = first_uncovered(row["prefixes"], columns["prefixes"])
+        if uncovered is not None:
             raise bad_request(
-                f"Illegal update to prefixes: {lost} would no longer be included.",
+                f"Illegal update to prefixes: {uncovered} would no longer be included.",
                 "IllegalSubnetPoolPrefixUpdate",
             )
         if changes.get("is_default"):
@@ -213,10 +213,10 @@ class SubnetPools(Resource):
             check_revision(call, row)
             rest = subtract_prefixes(row["prefixes"], requested)
             allocated = await subnets.get_pool_subnets(db, row["id"])
-            lost = first_uncovered([subnet["cidr"] for subnet in allocated], rest)
-            if lost is not None:
+            uncovered = first_uncovered([subnet["cidr"] for subnet in allocated], rest)
+            if uncovered is not None:
                 raise bad_request(
-                    f"Illegal update to prefixes: subnet {lost} is allocated from them.",
+                    f"Illegal update to prefixes: subnet {uncovered} is allocated from them.",
                     "IllegalSubnetPoolPrefixUpdate",
                 )
             return await self._change(db, row, rest)

@@ -109,14 +109,14 @@ class Subnets(Resource):
         """Render subnets with the policy attributes of their networks."""
         table = network.network
         columns = sa.select(table.c.id, table.c.project_id, table.c.shared, table.c.external)
-        homes: dict[str, Row] = {}
+        networks_by_id: dict[str, Row] = {}
         for part in ports.chunk_ids({row["network_id"] for row in subnet_rows}):
             statement = columns.where(table.c.id.in_(part))
-            homes |= {row["id"]: row for row in await rows.fetch_all(db, statement)}
-        return [self._view(row, homes[row["network_id"]]) for row in subnet_rows]
+            networks_by_id |= {row["id"]: row for row in await rows.fetch_all(db, statement)}
+        return [self._view(row, networks_by_id[row["network_id"]]) for row in subnet_rows]
 
-    def _view(self, row: Row, home: Row) -> View:
-        plain_ones = (
+    def _view(self, row: Row, network_row: Row) -> View:
+        columns = (
             "name",
             "network_id",
             "ip_version",
@@ -134,19 +134,19 @@ class Subnets(Resource):
         )
         return {
             **standard_view(row),
-            **{name: row[name] for name in plain_ones},
+            **{name: row[name] for name in columns},
             "segment_id": None,
-            "router:external": home["external"],
-            "_shared": home["shared"],
-            "_target": {"network:project_id": home["project_id"]},
+            "router:external": network_row["external"],
+            "_shared": network_row["shared"],
+            "_target": {"network:project_id": network_row["project_id"]},
         }
 
     async def policy_attributes(
         self, db: Connection, context: RequestContext, values: Row
     ) -> dict[str, Any]:
         """Check that the network is visible, and return its policy attributes."""
-        home = await visible_network(db, context, values["network_id"])
-        return {"network:project_id": home["project_id"], "shared": home["shared"]}
+        network_row = await visible_network(db, context, values["network_id"])
+        return {"network:project_id": network_row["project_id"], "shared": network_row["shared"]}
 
     async def create_all(
         self, db: Connection, context: RequestContext, items: Sequence[Row]
@@ -178,8 +178,8 @@ class Subnets(Resource):
         )
         net = ipaddress.ip_network(text)
         subnets.check_net(net, values["ip_version"])
-        home = await visible_network(db, context, values["network_id"])
-        subnets.check_mtu(home["mtu"], values["ip_version"])
+        network_row = await visible_network(db, context, values["network_id"])
+        subnets.check_mtu(network_row["mtu"], values["ip_version"])
         subnets.check_modes(values, net)
         subnets.check_names(net, values)
         await subnets.check_no_overlap(db, values["network_id"], net)
@@ -197,7 +197,7 @@ class Subnets(Resource):
         }
         await rows.insert(db, self.table, row)
         await subnets.add_automatic_addresses(db, self.service, row)
-        if home["external"]:
+        if network_row["external"]:
             await routers.address_gateways(db, row)
         return str(row["id"])
 
@@ -242,10 +242,10 @@ async def visible_network(db: Connection, context: RequestContext, network_id: s
     Raises:
         Fault: 404 if the network does not exist or is not visible.
     """
-    about = ("network", network_id)
-    if about not in context.known:
+    cache_key = ("network", network_id)
+    if cache_key not in context.known:
         row = await networks.get(db, network_id)
         if not networks.is_visible(context, row):
             raise resource_not_found("Network", network_id)
-        context.known[about] = row
-    return context.known[about]
+        context.known[cache_key] = row
+    return context.known[cache_key]

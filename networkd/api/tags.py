@@ -28,24 +28,24 @@ class Tags:
     The path is also served with underscores, which some clients use.
     """
 
-    def __init__(self, service: Service, kind: Resource) -> None:
+    def __init__(self, service: Service, resource: Resource) -> None:
         self._service = service
-        self._kind = kind
+        self._kind = resource
 
     def routes(self) -> list[Route]:
         """Return the tag routes."""
-        about = self._kind.rule_suffix
+        suffix = self._kind.rule_suffix
         tag_routes = []
         for path in dict.fromkeys((self._kind.path, self._kind.path.replace("-", "_"))):
-            many, single = f"{path}/{{id}}/tags", f"{path}/{{id}}/tags/{{tag}}"
+            tags_path, tag_path = f"{path}/{{id}}/tags", f"{path}/{{id}}/tags/{{tag}}"
             tag_routes += [
-                Route("GET", many, f"get_{about}:tags", self.list),
-                Route("PUT", many, f"update_{about}:tags", self.replace, 200, _any),
-                Route("POST", many, f"create_{about}:tags", self.extend, 200, _any),
-                Route("DELETE", many, f"delete_{about}:tags", self.clear, 204),
-                Route("GET", single, f"get_{about}:tags", self.check, 204),
-                Route("PUT", single, f"create_{about}:tags", self.add, 201),
-                Route("DELETE", single, f"delete_{about}:tags", self.remove, 204),
+                Route("GET", tags_path, f"get_{suffix}:tags", self.list),
+                Route("PUT", tags_path, f"update_{suffix}:tags", self.replace, 200, _any),
+                Route("POST", tags_path, f"create_{suffix}:tags", self.extend, 200, _any),
+                Route("DELETE", tags_path, f"delete_{suffix}:tags", self.clear, 204),
+                Route("GET", tag_path, f"get_{suffix}:tags", self.check, 204),
+                Route("PUT", tag_path, f"create_{suffix}:tags", self.add, 201),
+                Route("DELETE", tag_path, f"delete_{suffix}:tags", self.remove, 204),
             ]
         return tag_routes
 

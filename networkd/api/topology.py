@@ -31,13 +31,13 @@ class Topology:
     def __init__(
         self,
         service: Service,
-        made_networks: Networks,
-        made_subnets: Subnets,
-        made_routers: Routers,
+        network_api: Networks,
+        subnet_api: Subnets,
+        router_api: Routers,
     ) -> None:
         self._service = service
-        self._networks, self._subnets = made_networks, made_subnets
-        self._routers = made_routers
+        self._networks, self._subnets = network_api, subnet_api
+        self._routers = router_api
 
     def routes(self) -> list[Route]:
         """Return the routes for auto-allocated topologies."""
@@ -62,15 +62,15 @@ class Topology:
         With `fields=dry-run`, only check that it could be created.
         """
         name = self._project(call)
-        dry = any(pair == ("fields", "dry-run") for pair in call.query.fields)
+        dry_run = any(pair == ("fields", "dry-run") for pair in call.query.fields)
         async with self._service.database.write() as db:
             topology_row = await self._find_topology(db, call, name)
             if topology_row is None:
-                outside, pools = await self._requirements(db)
-                if dry:
+                external, pools = await self._requirements(db)
+                if dry_run:
                     return self._render(name, "dry-run=pass")
-                topology_row = await self._create(db, call, name, (outside, pools))
-            return self._render(name, "dry-run=pass" if dry else topology_row["network_id"])
+                topology_row = await self._create(db, call, name, (external, pools))
+            return self._render(name, "dry-run=pass" if dry_run else topology_row["network_id"])
 
     async def _find_topology(self, db: Connection, call: ApiRequest, name: str) -> Row | None:
         """Return the project's topology row, or None.
@@ -94,13 +94,13 @@ class Topology:
         }
 
     async def _requirements(self, db: Connection) -> tuple[Row, list[Row]]:
-        outside = await rows.filter_by(db, networks.TABLE, is_default=True, external=True)
+        external = await rows.filter_by(db, networks.TABLE, is_default=True, external=True)
         pools = await rows.filter_by(db, POOLS, is_default=True, shared=True)
-        if not outside:
+        if not external:
             raise self._allocation_failure("No default router:external network")
         if not pools:
             raise self._allocation_failure("No default subnetpools defined")
-        return outside[0], pools
+        return external[0], pools
 
     def _allocation_failure(self, reason: str) -> NetworkFault:
         return NetworkFault(
@@ -112,13 +112,13 @@ class Topology:
     async def _create(
         self, db: Connection, call: ApiRequest, name: str, requirements: tuple[Row, list[Row]]
     ) -> Row:
-        outside, pools = requirements
+        external, pools = requirements
 
         def body(kind: Any, **attributes: Any) -> Row:
             return {**decode_attributes(kind.attributes, attributes, new=True), "project_id": name}
 
         network_id = await self._networks.create(db, call, body(self._networks, name=NAME))
-        info = {"network_id": outside["id"]}
+        info = {"network_id": external["id"]}
         router_values = body(
             self._routers, name="auto_allocated_router", external_gateway_info=info
         )

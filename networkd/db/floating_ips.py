@@ -44,23 +44,23 @@ async def create_external_port(
     Returns:
         The port row and its IPv4 address.
     """
-    outside = await networks.get(db, network_id)
-    if not outside["external"]:
+    external = await networks.get(db, network_id)
+    if not external["external"]:
         raise bad_request(f"Network {network_id} is not a valid external network")
-    four = [
+    ipv4_subnets = [
         subnet for subnet in await ports.get_subnets(db, network_id) if subnet["ip_version"] == 4
     ]
-    if not four:
+    if not ipv4_subnets:
         raise bad_request(
             f"Unable to find any IP address on external network {network_id}.",
             "ExternalIpAddressExhausted",
         )
-    if fixed_ip.get("ip_address") in {subnet["gateway_ip"] for subnet in four} - {None}:
+    if fixed_ip.get("ip_address") in {subnet["gateway_ip"] for subnet in ipv4_subnets} - {None}:
         raise in_use(
             "IpAddressInUse",
             f"{fixed_ip['ip_address']} is the gateway's address on external network {network_id}.",
         )
-    requests = [fixed_ip] if fixed_ip else [{"subnet_id": subnet["id"]} for subnet in four]
+    requests = [fixed_ip] if fixed_ip else [{"subnet_id": subnet["id"]} for subnet in ipv4_subnets]
     for number, request in enumerate(requests):
         port_request = PortRequest(
             network_id, ports.FLOATING, "", "", [request], status=NOT_APPLICABLE
@@ -80,28 +80,28 @@ def _ipv4_only(choices: list[FixedIp]) -> list[FixedIp]:
 
 
 async def resolve_target(
-    db: Connection, network_id: str, inner: Row, address: str | None, *, own: str = ""
+    db: Connection, network_id: str, port_row: Row, address: str | None, *, own: str = ""
 ) -> InternalTarget:
-    """Resolve the target for associating a floating IP with the port `inner`.
+    """Resolve the target for associating a floating IP with the port `port_row`.
 
     Raises:
         Fault: 400 if the port has no suitable fixed IP, 404 if no router connects the networks, or
             409 if the fixed IP already has a floating IP.
     """
-    ipv4_addresses = _ipv4_only((await ports.get_addresses(db, [inner["id"]])).get(inner["id"], []))
+    ipv4_addresses = _ipv4_only((await ports.get_addresses(db, [port_row["id"]])).get(port_row["id"], []))
     if not ipv4_addresses:
         raise bad_request(
-            f"Cannot add floating IP to port {inner['id']} that has no fixed IPv4 addresses"
+            f"Cannot add floating IP to port {port_row['id']} that has no fixed IPv4 addresses"
         )
     if address is not None:
         chosen = next(
             (fixed_ip for fixed_ip in ipv4_addresses if fixed_ip.address == address), None
         )
         if chosen is None:
-            raise bad_request(f"Port {inner['id']} does not have fixed ip {address}")
+            raise bad_request(f"Port {port_row['id']} does not have fixed ip {address}")
     elif len(ipv4_addresses) > 1:
         raise bad_request(
-            f"Port {inner['id']} has multiple fixed IPv4 addresses.  Must provide a specific "
+            f"Port {port_row['id']} has multiple fixed IPv4 addresses.  Must provide a specific "
             "IPv4 address when assigning a floating IP"
         )
     else:
@@ -109,7 +109,7 @@ async def resolve_target(
     association_count = await rows.count(
         db,
         TABLE,
-        TABLE.c.port_id == inner["id"],
+        TABLE.c.port_id == port_row["id"],
         TABLE.c.fixed_ip_address == chosen.address,
         TABLE.c.floating_network_id == network_id,
         TABLE.c.id != own,
@@ -117,26 +117,26 @@ async def resolve_target(
     if association_count:
         raise in_use(
             "FloatingIPPortAlreadyAssociated",
-            f"Cannot associate floating IP with port {inner['id']} using fixed IP "
+            f"Cannot associate floating IP with port {port_row['id']} using fixed IP "
             f"{chosen.address}, as that fixed IP already has a floating IP on external "
             f"network {network_id}.",
         )
     forwarded = await rows.count(
         db,
         FORWARDINGS,
-        FORWARDINGS.c.internal_port_id == inner["id"],
+        FORWARDINGS.c.internal_port_id == port_row["id"],
         FORWARDINGS.c.internal_ip_address == chosen.address,
     )
     if forwarded:
         raise bad_request(
-            f"Address {chosen.address} of port {inner['id']} is already used by a port forwarding.",
+            f"Address {chosen.address} of port {port_row['id']} is already used by a port forwarding.",
             "PortHasPortForwarding",
         )
-    router_id = await router_between(db, network_id, inner["id"], chosen)
-    return InternalTarget(inner["id"], chosen.address, router_id)
+    router_id = await router_between(db, network_id, port_row["id"], chosen)
+    return InternalTarget(port_row["id"], chosen.address, router_id)
 
 
-async def router_between(db: Connection, network_id: str, port_id: str, inner: FixedIp) -> str:
+async def router_between(db: Connection, network_id: str, port_id: str, fixed_ip: FixedIp) -> str:
     """Return the ID of the router between a fixed IP's subnet and an external network.
 
     Raises:
@@ -149,7 +149,7 @@ async def router_between(db: Connection, network_id: str, port_id: str, inner: F
         .join(addresses, addresses.c.port_id == table.c.id)
         .where(
             table.c.device_owner == INTERFACE,
-            addresses.c.subnet_id == inner.subnet_id,
+            addresses.c.subnet_id == fixed_ip.subnet_id,
             router.router.c.gateway_network_id == network_id,
         )
         .order_by(router.router.c.id)
@@ -159,10 +159,10 @@ async def router_between(db: Connection, network_id: str, port_id: str, inner: F
         raise NetworkFault(
             404,
             "ExternalGatewayForFloatingIPNotFound",
-            f"External network {network_id} is not reachable from subnet {inner.subnet_id}.  "
+            f"External network {network_id} is not reachable from subnet {fixed_ip.subnet_id}.  "
             f"Therefore, cannot associate Port {port_id} with a Floating IP.",
         )
-    subnet = (await routers.subnet_rows(db, {inner.subnet_id}))[inner.subnet_id]
+    subnet = (await routers.subnet_rows(db, {fixed_ip.subnet_id}))[fixed_ip.subnet_id]
     first = next(
         (candidate for candidate in candidates if candidate[1] == subnet["gateway_ip"]),
         candidates[0],

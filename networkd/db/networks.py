@@ -46,9 +46,9 @@ async def get_physical_mtus(db: Connection) -> dict[str, int]:
     return lowest
 
 
-def mtu_of(row: Row, carried: Mapping[str, int]) -> int:
+def mtu_of(row: Row, physical_mtus: Mapping[str, int]) -> int:
     """Return a network's configured MTU, capped at the MTU between hosts."""
-    underlay_mtu = None if row["kind"] == LOCAL else carried.get(row["physical"])
+    underlay_mtu = None if row["kind"] == LOCAL else physical_mtus.get(row["physical"])
     return int(row["mtu"] if underlay_mtu is None else min(row["mtu"], underlay_mtu))
 
 

@@ -121,7 +121,7 @@ async def choose_addresses(
 async def choose_addresses_bulk(
     db: Connection,
     network_id: str,
-    wishes: Sequence[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
+    requests: Sequence[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
 ) -> list[list[FixedIp]]:
     """Choose addresses for several ports that are created together on one network.
 
@@ -131,7 +131,7 @@ async def choose_addresses_bulk(
     spaces = [space_of(subnet) for subnet in await get_subnets(db, network_id)]
     explicit = {
         fixed_ip["ip_address"]
-        for _, requested in wishes
+        for _, requested in requests
         for fixed_ip in requested or ()
         if "ip_address" in fixed_ip
     }
@@ -139,20 +139,20 @@ async def choose_addresses_bulk(
         format_address(eui64(space.net, request.mac), space.net)
         for space in spaces
         if space.automatic
-        for request, _ in wishes
+        for request, _ in requests
     }
     quarantined = await quarantine.get_addresses(
-        db, spaces, {request.port_id for request, _ in wishes}
+        db, spaces, {request.port_id for request, _ in requests}
     )
     unavailable = {
         subnet_id: values | quarantined[subnet_id]
         for subnet_id, values in (await used_among(db, spaces, explicit | derived)).items()
     }
-    count = sum(len(requested or ()) or 1 for _, requested in wishes) + sum(
+    count = sum(len(requested or ()) or 1 for _, requested in requests) + sum(
         map(len, quarantined.values())
     )
     free = [space._replace(pools=await free_in(db, space, count)) for space in spaces]
-    return allocate_all(free, unavailable, wishes)
+    return allocate_all(free, unavailable, requests)
 
 
 async def put_addresses(db: Connection, port_id: str, choices: Sequence[FixedIp]) -> None:
@@ -206,13 +206,13 @@ async def macs_for(
     """
     assigned = dict.fromkeys(range(len(requested)), "")
     for _ in range(MAC_TRIES):
-        tried = {
+        candidates = {
             at: requested[at] or f"{MAC_BASE}:{service.env.random_bytes(3).hex(':')}"
             for at, mac in assigned.items()
             if not mac
         }
-        used = await _macs_among(db, network_id, set(tried.values())) | set(assigned.values())
-        for at, mac in tried.items():
+        used = await _macs_among(db, network_id, set(candidates.values())) | set(assigned.values())
+        for at, mac in candidates.items():
             if mac not in used:
                 assigned[at] = mac
                 used.add(mac)
@@ -285,13 +285,13 @@ async def create(
     return row, choices
 
 
-async def change_floating(db: Connection, columns: Row, *which: sa.ColumnElement[bool]) -> None:
+async def change_floating(db: Connection, columns: Row, *conditions: sa.ColumnElement[bool]) -> None:
     """Update floating IPs, and quarantine those that leave their router as a result."""
     table = router.floatingip
     if "router_id" in columns:
         leaving = table.c.router_id.is_distinct_from(columns["router_id"])
-        await quarantine.add_floating(db, leaving, *which)
-    await rows.update_where(db, table, columns, *which)
+        await quarantine.add_floating(db, leaving, *conditions)
+    await rows.update_where(db, table, columns, *conditions)
 
 
 async def drop(db: Connection, port_id: str) -> None:
@@ -316,8 +316,8 @@ async def release_lost_addresses(db: Connection, port_id: str, remaining: set[st
         router.floatingip.c.fixed_ip_address.not_in(remaining),
     )
     table = router.forwarding
-    gone = (table.c.internal_port_id == port_id, table.c.internal_ip_address.not_in(remaining))
-    if await rows.delete(db, table, *gone):
+    stale = (table.c.internal_port_id == port_id, table.c.internal_ip_address.not_in(remaining))
+    if await rows.delete(db, table, *stale):
         await _detach_idle_floating_ips(db)
 
 

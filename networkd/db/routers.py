@@ -80,13 +80,13 @@ async def check_overlap(
 
     The port `but` is ignored.
     """
-    for leg in await get_interfaces(db, router_id):
-        for attached in leg.subnets:
+    for interface in await get_interfaces(db, router_id):
+        for attached in interface.subnets:
             for subnet in new_subnets:
-                if attached["id"] == subnet["id"] and leg.port["id"] != but:
+                if attached["id"] == subnet["id"] and interface.port["id"] != but:
                     raise bad_request(f"Router already has a port on subnet {subnet['id']}")
                 nets = [ipaddress.ip_network(attached["cidr"])]
-                if leg.port["id"] != but and overlap(ipaddress.ip_network(subnet["cidr"]), nets):
+                if interface.port["id"] != but and overlap(ipaddress.ip_network(subnet["cidr"]), nets):
                     raise bad_request(
                         f"Cidr {subnet['cidr']} of subnet {subnet['id']} overlaps with cidr "
                         f"{attached['cidr']} of subnet {attached['id']}."
@@ -111,8 +111,8 @@ async def set_gateway(
     name = info.get("network_id")
     if name is None:
         raise bad_request("external_gateway_info needs a network_id.")
-    outside = await networks.get(db, name)
-    if not outside["external"]:
+    external = await networks.get(db, name)
+    if not external["external"]:
         raise bad_request(f"Network {name} is not an external network")
     snat = info.get("enable_snat", True)
     fixed_ips = info.get("external_fixed_ips")
@@ -165,12 +165,12 @@ async def address_gateways(db: Connection, subnet: Row) -> None:
     addresses = await ports.get_addresses(db, [gateway["id"] for gateway in gateways])
     for gateway in sorted(gateways, key=lambda row: str(row["id"])):
         current = addresses.get(gateway["id"], [])
-        if any(ipaddress.ip_address(it.address).version == subnet["ip_version"] for it in current):
+        if any(ipaddress.ip_address(fixed_ip.address).version == subnet["ip_version"] for fixed_ip in current):
             continue
         request = AddressRequest(
             subnet["network_id"], gateway["mac_address"], GATEWAY, tuple(current)
         )
-        retained = [{"subnet_id": it.subnet_id, "ip_address": it.address} for it in current]
+        retained = [{"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address} for fixed_ip in current]
         chosen = await ports.choose_addresses(db, request, [*retained, {"subnet_id": subnet["id"]}])
         await ports.put_addresses(db, gateway["id"], chosen)
 
@@ -179,18 +179,18 @@ async def clear_gateway(db: Connection, row: Row) -> None:
     """Remove a router's gateway, or raise a 409 fault if floating IPs need it."""
     if row["gateway_port_id"] is None:
         return
-    outside = row["gateway_network_id"]
+    external_id = row["gateway_network_id"]
     needed = await rows.count(
         db,
         FLOATING,
         FLOATING.c.router_id == row["id"],
-        FLOATING.c.floating_network_id == outside,
+        FLOATING.c.floating_network_id == external_id,
     )
     if needed:
         raise in_use(
             "RouterExternalGatewayInUseByFloatingIp",
             f"Gateway cannot be updated for router {row['id']}, since a gateway to external "
-            f"network {outside} is required by one or more floating IPs.",
+            f"network {external_id} is required by one or more floating IPs.",
         )
     columns: Row = {"gateway_port_id": None, "gateway_network_id": None, "enable_snat": True}
     await rows.update(db, TABLE, row["id"], columns)
@@ -209,19 +209,19 @@ async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) ->
         )
     await check_overlap(db, row["id"], [subnet])
     fixed_ips = [{"subnet_id": subnet["id"], "ip_address": gateway}]
-    for leg in await get_interfaces(db, row["id"], INTERFACE):
-        same = leg.port["network_id"] == subnet["network_id"] and subnet["ip_version"] == 6
-        if same and all(attached["ip_version"] == 6 for attached in leg.subnets):
+    for interface in await get_interfaces(db, row["id"], INTERFACE):
+        is_same_network = interface.port["network_id"] == subnet["network_id"] and subnet["ip_version"] == 6
+        if is_same_network and all(attached["ip_version"] == 6 for attached in interface.subnets):
             retained = [
                 {"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address}
-                for fixed_ip in leg.addresses
+                for fixed_ip in interface.addresses
             ]
             request = AddressRequest(
-                subnet["network_id"], leg.port["mac_address"], INTERFACE, tuple(leg.addresses)
+                subnet["network_id"], interface.port["mac_address"], INTERFACE, tuple(interface.addresses)
             )
             choices = await ports.choose_addresses(db, request, retained + fixed_ips)
-            await ports.put_addresses(db, leg.port["id"], choices)
-            return leg.port
+            await ports.put_addresses(db, interface.port["id"], choices)
+            return interface.port
     port_request = PortRequest(
         subnet["network_id"], INTERFACE, row["id"], row["project_id"], fixed_ips, row["host"]
     )
@@ -266,26 +266,26 @@ async def add_port(db: Connection, service: Service, row: Row, port_row: Row) ->
     return [choice.subnet_id for choice in choices]
 
 
-async def remove_subnet(db: Connection, row: Row, leg: RouterInterface, subnet_id: str) -> None:
+async def remove_subnet(db: Connection, row: Row, interface: RouterInterface, subnet_id: str) -> None:
     """Remove a subnet from a router interface, deleting the port with its last subnet.
 
     Raises:
         Fault: 409 if a route or floating IP needs the subnet.
     """
-    await check_removable(db, row, leg, {subnet_id})
-    rest = [choice for choice in leg.addresses if choice.subnet_id != subnet_id]
+    await check_removable(db, row, interface, {subnet_id})
+    rest = [choice for choice in interface.addresses if choice.subnet_id != subnet_id]
     if rest:
-        await ports.put_addresses(db, leg.port["id"], rest)
+        await ports.put_addresses(db, interface.port["id"], rest)
     else:
-        await ports.drop(db, leg.port["id"])
+        await ports.drop(db, interface.port["id"])
 
 
 async def check_removable(
-    db: Connection, row: Row, leg: RouterInterface, subnet_ids: set[str]
+    db: Connection, row: Row, interface: RouterInterface, subnet_ids: set[str]
 ) -> None:
     """Raise a 409 fault if floating IPs or extra routes need any of the subnets."""
     nets = [
-        ipaddress.ip_network(subnet["cidr"]) for subnet in leg.subnets if subnet["id"] in subnet_ids
+        ipaddress.ip_network(subnet["cidr"]) for subnet in interface.subnets if subnet["id"] in subnet_ids
     ]
     for route in row["routes"]:
         if any(ipaddress.ip_address(route["nexthop"]) in net for net in nets):
@@ -294,9 +294,9 @@ async def check_removable(
                 f"Router interface for subnet {min(subnet_ids)} on router {row['id']} cannot "
                 "be deleted, as it is required by one or more routes.",
             )
-    inner = await rows.fetch_all(db, sa.select(FLOATING).where(FLOATING.c.router_id == row["id"]))
+    floating_rows = await rows.fetch_all(db, sa.select(FLOATING).where(FLOATING.c.router_id == row["id"]))
     fixed = [
-        floating_ip["fixed_ip_address"] for floating_ip in inner if floating_ip["fixed_ip_address"]
+        floating_ip["fixed_ip_address"] for floating_ip in floating_rows if floating_ip["fixed_ip_address"]
     ]
     fixed += await _forwarded_addresses(db, row["id"])
     if any(ipaddress.ip_address(text) in net for text in fixed for net in nets):
@@ -329,8 +329,8 @@ async def check_routes(db: Connection, row: Row, routes: Sequence[Mapping[str, s
             "RoutesExhausted",
         )
     interfaces = await get_interfaces(db, row["id"])
-    router_addresses = {choice.address for leg in interfaces for choice in leg.addresses}
-    nets = [ipaddress.ip_network(subnet["cidr"]) for leg in interfaces for subnet in leg.subnets]
+    router_addresses = {choice.address for interface in interfaces for choice in interface.addresses}
+    nets = [ipaddress.ip_network(subnet["cidr"]) for interface in interfaces for subnet in interface.subnets]
     for route in routes:
         hop = ipaddress.ip_address(route["nexthop"])
         if ipaddress.ip_network(route["destination"]).version != hop.version:

@@ -66,8 +66,8 @@ async def add_default_rules(db: Connection, service: Service, group: Row) -> Non
     for ethertype in ETHERTYPES:
         await rows.insert(db, RULES, rule_row(service, group, "egress", ethertype))
         if group["is_default"]:
-            entering = rule_row(service, group, "ingress", ethertype)
-            await rows.insert(db, RULES, {**entering, "remote_group_id": group["id"]})
+            ingress = rule_row(service, group, "ingress", ethertype)
+            await rows.insert(db, RULES, {**ingress, "remote_group_id": group["id"]})
 
 
 async def get_default(db: Connection, project_id: str) -> str | None:

@@ -68,18 +68,18 @@ def check_net(net: Net, version: int) -> None:
 
 def check_mtu(mtu: int, version: int) -> None:
     """Raise a 409 fault if an MTU is too small for an IP version (RFC 791, RFC 8200)."""
-    least = MTU_MIN[version]
-    if mtu < least:
+    minimum = MTU_MIN[version]
+    if mtu < minimum:
         raise in_use(
             "NetworkMTUSubnetConflict",
-            f"Invalid network MTU {mtu}: a subnet of IPv{version} needs at least {least}.",
+            f"Invalid network MTU {mtu}: a subnet of IPv{version} needs at least {minimum}.",
         )
 
 
 def check_modes(values: Mapping[str, Any], net: Net) -> None:
     """Raise a 400 fault if IPv6 modes conflict with each other, DHCP or the prefix."""
-    advertised, mode = values.get("ipv6_ra_mode"), values.get("ipv6_address_mode")
-    if advertised is None and mode is None:
+    ra_mode, mode = values.get("ipv6_ra_mode"), values.get("ipv6_address_mode")
+    if ra_mode is None and mode is None:
         return
     if net.version == 4:
         raise invalid("ipv6_ra_mode or ipv6_address_mode cannot be set when ip_version is not 6")
@@ -87,12 +87,12 @@ def check_modes(values: Mapping[str, Any], net: Net) -> None:
         raise invalid(
             "ipv6_ra_mode or ipv6_address_mode cannot be set when enable_dhcp is set to False"
         )
-    if advertised is not None and mode is not None and advertised != mode:
+    if ra_mode is not None and mode is not None and ra_mode != mode:
         raise invalid(
-            f"ipv6_ra_mode set to '{advertised}' with ipv6_address_mode set to '{mode}' is "
+            f"ipv6_ra_mode set to '{ra_mode}' with ipv6_address_mode set to '{mode}' is "
             "not valid. If both attributes are set, they must be the same value"
         )
-    if net.prefixlen != SLAAC_PREFIX and AUTOMATIC_MODES & {advertised, mode}:
+    if net.prefixlen != SLAAC_PREFIX and AUTOMATIC_MODES & {ra_mode, mode}:
         raise invalid(
             f"Invalid CIDR {net} for IPv6 address mode. OpenStack uses the EUI-64 address "
             "format, which requires the prefix to be /64"
@@ -346,11 +346,11 @@ def check_prefixes(pool: Mapping[str, Any]) -> list[str]:
         raise bad_request(
             "Cannot mix IPv4 and IPv6 prefixes in a subnet pool.", "PrefixVersionMismatch"
         )
-    least, most, usual = (pool[f"{name}_prefixlen"] for name in ("min", "max", "default"))
-    if not 0 <= least <= usual <= most <= nets[0].max_prefixlen:
+    minimum, maximum, default = (pool[f"{name}_prefixlen"] for name in ("min", "max", "default"))
+    if not 0 <= minimum <= default <= maximum <= nets[0].max_prefixlen:
         raise bad_request(
-            f"Illegal prefix bounds: min_prefixlen={least}, default_prefixlen={usual}, "
-            f"max_prefixlen={most}.",
+            f"Illegal prefix bounds: min_prefixlen={minimum}, default_prefixlen={default}, "
+            f"max_prefixlen={maximum}.",
             "IllegalSubnetPoolPrefixBounds",
         )
     return compacted(str(net) for net in nets)

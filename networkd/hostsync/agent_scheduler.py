@@ -112,7 +112,7 @@ async def _sync_dhcp_addresses(
     ]
     if not changing:
         return
-    wishes = [
+    requests = [
         (
             AddressRequest(
                 row["network_id"], row["mac_address"], DHCP, tuple(addresses.get(row["id"], ()))
@@ -121,7 +121,7 @@ async def _sync_dhcp_addresses(
         )
         for row in changing
     ]
-    chosen = await ports.choose_addresses_bulk(db, changing[0]["network_id"], wishes)
+    chosen = await ports.choose_addresses_bulk(db, changing[0]["network_id"], requests)
     for row, choices in zip(changing, chosen, strict=True):
         await ports.put_addresses(db, row["id"], choices)
 
@@ -139,13 +139,13 @@ async def routing_hosts(db: Connection, service: Service) -> list[str]:
     first. On other hosts, external networks end in the machine, so the API's own host comes next
     because users work there. Ties go to the host with the fewest routers.
     """
-    closed = {
+    disabled = {
         row["host"] for row in await rows.filter_by(db, AGENTS, kind=L3_AGENT, admin_state_up=False)
     }
     rank_by_host = {
         str(row["host"]): 0 if row["physical"] else 1 if row["host"] == service.node else 2
         for row in await rows.fetch_all(db, sa.select(HOSTS))
-        if is_alive(service, row) and row["host"] not in closed
+        if is_alive(service, row) and row["host"] not in disabled
     }
     counts: dict[str, int] = {}
     statement = sa.select(ROUTERS.c.host, sa.func.count()).group_by(ROUTERS.c.host)
@@ -156,14 +156,14 @@ async def routing_hosts(db: Connection, service: Service) -> list[str]:
 
 async def assign_router(db: Connection, row: Row, name: str) -> None:
     """Move a router and all its ports to a host."""
-    legs = (
+    router_ports = (
         PORTS.c.device_id == row["id"],
         PORTS.c.device_owner.in_((ports.INTERFACE, ports.GATEWAY)),
     )
-    await quarantine.add_ports(db, *legs)
+    await quarantine.add_ports(db, *router_ports)
     await quarantine.add_floating(db, ROUTERS.c.id == row["id"])
     await rows.update(db, ROUTERS, row["id"], {"host": name, "up": False})
-    await rows.update_where(db, PORTS, {"host": name, "status": PortEvent.BOUND.value.to}, *legs)
+    await rows.update_where(db, PORTS, {"host": name, "status": PortEvent.BOUND.value.to}, *router_ports)
 
 
 async def schedule_router(db: Connection, service: Service, router_id: str) -> None:
@@ -184,11 +184,11 @@ async def unhosted_routers(db: Connection, service: Service) -> list[Row]:
     the API or database, the first host to report would otherwise appear to be the only live one.
     """
     host_rows = await rows.fetch_all(db, sa.select(HOSTS))
-    lasting_us = service.now_us() - ALIVE_US
+    steady_since_us = service.now_us() - ALIVE_US
     has_steady_host = any(
-        is_alive(service, row) and row["started_us"] < lasting_us for row in host_rows
+        is_alive(service, row) and row["started_us"] < steady_since_us for row in host_rows
     )
     live_hosts = {row["host"] for row in host_rows if is_alive(service, row) or not has_steady_host}
-    has_leg = sa.exists().where(PORTS.c.device_id == ROUTERS.c.id)
-    statement = sa.select(ROUTERS).where(ROUTERS.c.host.not_in(live_hosts), has_leg)
+    has_port = sa.exists().where(PORTS.c.device_id == ROUTERS.c.id)
+    statement = sa.select(ROUTERS).where(ROUTERS.c.host.not_in(live_hosts), has_port)
     return await rows.fetch_all(db, statement.order_by(ROUTERS.c.id))

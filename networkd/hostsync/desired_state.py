@@ -90,8 +90,8 @@ def _network(host: str, rows: Rows, row: Row) -> Network:
         for name in sorted(rows.subnets)
         if rows.subnets[name]["network_id"] == row["id"]
     ]
-    elsewhere = {port["host"] for port in ports} | rows.retaining_hosts.get(row["id"], set())
-    elsewhere -= {host, ""}
+    peer_hosts = {port["host"] for port in ports} | rows.retaining_hosts.get(row["id"], set())
+    peer_hosts -= {host, ""}
     dhcp_port_ids = [
         port["id"] for port in ports if port["device_owner"] == DHCP and port["host"] == host
     ]
@@ -105,7 +105,7 @@ def _network(host: str, rows: Rows, row: Row) -> Network:
         project_id=row["project_id"],
         subnets=tuple(map(subnet_of, subnets)),
         ports=tuple(_port(rows, port) for port in ports),
-        peers=tuple(sorted(rows.tunnels[name] for name in elsewhere if rows.tunnels.get(name))),
+        peers=tuple(sorted(rows.tunnels[name] for name in peer_hosts if rows.tunnels.get(name))),
         dhcp_port=dhcp_port_ids[0] if dhcp_port_ids else "",
         up=row["admin_state_up"],
     )
@@ -176,23 +176,23 @@ def _router_port(rows: Rows, row: Row) -> RouterPort:
 
 
 def _router(rows: Rows, row: Row) -> Router:
-    legs = [
+    router_ports = [
         rows.ports[name]
         for name in sorted(rows.ports)
         if rows.ports[name]["device_id"] == row["id"]
     ]
-    outer = next((port for port in legs if port["device_owner"] == GATEWAY), None)
+    gateway_port = next((port for port in router_ports if port["device_owner"] == GATEWAY), None)
     hops = []
-    if outer is not None:
-        for choice in rows.addresses.get(outer["id"], ()):
+    if gateway_port is not None:
+        for choice in rows.addresses.get(gateway_port["id"], ()):
             hop = rows.subnets[choice.subnet_id]["gateway_ip"]
             if hop is not None and hop not in hops:
                 hops.append(hop)
     return Router(
         id=row["id"],
         up=row["admin_state_up"],
-        ports=tuple(_router_port(rows, port) for port in legs if port["device_owner"] == INTERFACE),
-        gateway=None if outer is None else _router_port(rows, outer),
+        ports=tuple(_router_port(rows, port) for port in router_ports if port["device_owner"] == INTERFACE),
+        gateway=None if gateway_port is None else _router_port(rows, gateway_port),
         gateway_addresses=tuple(hops),
         translate=row["enable_snat"],
         routes=_routes(row["routes"]),

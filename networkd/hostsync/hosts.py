@@ -54,17 +54,17 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
     """
     routers = await _by_id(db, router.router, router.router.c.host == name)
     # On other ports, clients can set any `device_id`.
-    legs = PORTS.c.device_owner.in_((ports.INTERFACE, ports.GATEWAY))
-    here = sa.or_(PORTS.c.host == name, PORTS.c.device_id.in_(list(routers)) & legs)
+    is_router_port = PORTS.c.device_owner.in_((ports.INTERFACE, ports.GATEWAY))
+    on_host = sa.or_(PORTS.c.host == name, PORTS.c.device_id.in_(list(routers)) & is_router_port)
     network_ids = {
         str(network_id)
         for network_id in (
-            await db.execute(sa.select(PORTS.c.network_id).distinct().where(here))
+            await db.execute(sa.select(PORTS.c.network_id).distinct().where(on_host))
         ).scalars()
     }
-    carried = await networks_of.get_physical_mtus(db)
+    physical_mtus = await networks_of.get_physical_mtus(db)
     networks = {
-        key: {**row, "mtu": networks_of.mtu_of(row, carried)}
+        key: {**row, "mtu": networks_of.mtu_of(row, physical_mtus)}
         for key, row in (
             await _by_id(db, network.network, network.network.c.id.in_(network_ids))
         ).items()
@@ -90,11 +90,11 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
     floating = await rows.fetch_all(
         db, sa.select(router.floatingip).where(router.floatingip.c.router_id.in_(list(routers)))
     )
-    lists = await _members(db, remote)
-    lists.update(
-        {group_id: () for group_id, row in address_groups.items() if group_id not in lists and row}
+    member_addresses = await _members(db, remote)
+    member_addresses.update(
+        {group_id: () for group_id, row in address_groups.items() if group_id not in member_addresses and row}
     )
-    has = await sent_state.load_for_host(db, name)
+    known_ids = await sent_state.load_for_host(db, name)
     state = compose(
         name,
         Rows(
@@ -111,30 +111,30 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
             ),
             rules=rules,
             address_groups=address_groups,
-            members=lists,
+            members=member_addresses,
             tunnels={
                 row["host"]: row["tunnel_address"]
                 for row in await rows.fetch_all(db, sa.select(HOSTS))
             },
-            known_ids=has,
+            known_ids=known_ids,
             retaining_hosts=await sent_state.retaining_hosts(db),
         ),
     )
     dependencies = frozenset(
         {name, *network_ids, *routers, *local_groups, *remote, *address_group_ids}
     )
-    return HostSnapshot(state, dependencies, await service.changes.last(db), has)
+    return HostSnapshot(state, dependencies, await service.changes.last(db), known_ids)
 
 
 async def _forwardings(db: Connection, floating: list[Row]) -> list[Row]:
-    outside = {row["id"]: row for row in floating}
+    floating_by_id = {row["id"]: row for row in floating}
     table = router.forwarding
-    statement = sa.select(table).where(table.c.floatingip_id.in_(list(outside)))
+    statement = sa.select(table).where(table.c.floatingip_id.in_(list(floating_by_id)))
     return [
         {
             **row,
-            "outside": outside[row["floatingip_id"]]["floating_ip_address"],
-            "router_id": outside[row["floatingip_id"]]["router_id"],
+            "outside": floating_by_id[row["floatingip_id"]]["floating_ip_address"],
+            "router_id": floating_by_id[row["floatingip_id"]]["router_id"],
         }
         for row in await rows.fetch_all(db, statement)
     ]
@@ -229,7 +229,7 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
     changed = before is None or any(
         before[column] != columns[column] for column in ("tunnel_address", "mtus")
     )
-    moved = await _reschedule_routers(db, service)
+    rescheduled = await _reschedule_routers(db, service)
     if report.version:  # A report without a version only registers the agent.
         await quarantine.release(db, service.sent_versions, name, report)
         await sent_state.purge_removed(db, service.sent_versions, name, report)
@@ -247,7 +247,7 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
             # The host reported a port or router that may have moved elsewhere.
             await service.changes.add(db, [name])
         await _set_statuses(db, service, name, report)
-    return changed or moved
+    return changed or rescheduled
 
 
 async def _add_agents(db: Connection, service: Service, name: str) -> None:
@@ -269,13 +269,13 @@ async def _add_agents(db: Connection, service: Service, name: str) -> None:
 
 async def _reschedule_routers(db: Connection, service: Service) -> bool:
     """Reschedule routers that lack a live host. Return True if any router moved."""
-    moved = False
+    rescheduled = False
     for row in await agent_scheduler.unhosted_routers(db, service):
         hosts = await agent_scheduler.routing_hosts(db, service)
         if hosts:
             await agent_scheduler.assign_router(db, row, hosts[0])
-            moved = True
-    return moved
+            rescheduled = True
+    return rescheduled
 
 
 async def _set_statuses(db: Connection, service: Service, name: str, report: HostReport) -> None:

@@ -60,9 +60,9 @@ async def retaining_hosts(db: Connection) -> dict[str, set[str]]:
 
 async def record_sent(db: Connection, name: str, ids: Collection[str]) -> None:
     """Record ports and routers that are about to be sent to a host."""
-    fresh = sorted(set(ids) - await _sent_ids(db, name))
+    new_ids = sorted(set(ids) - await _sent_ids(db, name))
     await rows.insert_all(
-        db, TABLE, [{"host": name, "resource_id": resource_id} for resource_id in fresh]
+        db, TABLE, [{"host": name, "resource_id": resource_id} for resource_id in new_ids]
     )
 
 
@@ -73,6 +73,6 @@ async def purge_removed(
     desired_ids = sent_versions.last(name, report.version)
     if desired_ids is None:
         return
-    gone = await _sent_ids(db, name) - desired_ids - {*report.ports, *report.routers}
-    if gone:
-        await rows.delete(db, TABLE, TABLE.c.host == name, TABLE.c.resource_id.in_(gone))
+    removed = await _sent_ids(db, name) - desired_ids - {*report.ports, *report.routers}
+    if removed:
+        await rows.delete(db, TABLE, TABLE.c.host == name, TABLE.c.resource_id.in_(removed))

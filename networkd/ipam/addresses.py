@@ -213,11 +213,11 @@ def allocate(
 def allocate_all(
     spaces: Sequence[AddressSpace],
     allocated: UsedAddresses,
-    wishes: Iterable[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
+    requests: Iterable[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
 ) -> list[list[FixedIp]]:
     """Allocate addresses for several ports that are created together. See `allocate`."""
     used = {space.id: set(allocated.get(space.id, ())) for space in spaces}
-    return [_allocated(spaces, used, requested, request) for request, requested in wishes]
+    return [_allocated(spaces, used, requested, request) for request, requested in requests]
 
 
 def _allocated(
@@ -252,7 +252,7 @@ def _automatic(
 ) -> list[FixedIp]:
     chosen = []
     for version in (4, 6):
-        fitting = [
+        candidates = [
             space
             for space in spaces
             if space.net.version == version
@@ -260,16 +260,16 @@ def _automatic(
             and matches_service_type(space, request.owner)
         ]
         # Prefer a subnet whose service types name the owner over unrestricted subnets.
-        fitting.sort(key=lambda space: not space.service_types)
-        if fitting:
-            chosen.append(_from_pools(fitting, used, request))
+        candidates.sort(key=lambda space: not space.service_types)
+        if candidates:
+            chosen.append(_from_pools(candidates, used, request))
     return chosen
 
 
 def _from_pools(
-    fitting: Sequence[AddressSpace], used: dict[str, set[int]], request: AddressRequest
+    candidates: Sequence[AddressSpace], used: dict[str, set[int]], request: AddressRequest
 ) -> FixedIp:
-    for space in fitting:
+    for space in candidates:
         for current in request.current:
             value = number(current.address)
             if current.subnet_id == space.id and value not in used[space.id]:
@@ -388,9 +388,9 @@ def first_uncovered(nets: Iterable[str], prefixes: Iterable[str]) -> str | None:
     return None
 
 
-def subtract_prefixes(prefixes: Iterable[str], gone: Iterable[str]) -> list[str]:
-    """Subtract `gone` from prefixes of one IP version and return the compacted rest."""
-    cuts = sorted(map(_range, gone))
+def subtract_prefixes(prefixes: Iterable[str], removed: Iterable[str]) -> list[str]:
+    """Subtract `removed` from prefixes of one IP version and return the compacted rest."""
+    cuts = sorted(map(_range, removed))
     rest: list[str] = []
     for net in map(ipaddress.ip_network, prefixes):
         low, high = int(net.network_address), int(net.broadcast_address)

@@ -50,14 +50,14 @@ FLOATING_ADDRESSES = (
 )
 
 
-async def add_ports(db: Connection, *which: Condition) -> None:
+async def add_ports(db: Connection, *conditions: Condition) -> None:
     """Quarantine the matching port addresses, which are about to leave their hosts."""
-    await _add(db, PORT_ADDRESSES.where(*which))
+    await _add(db, PORT_ADDRESSES.where(*conditions))
 
 
-async def add_floating(db: Connection, *which: Condition) -> None:
+async def add_floating(db: Connection, *conditions: Condition) -> None:
     """Quarantine the matching floating IPs, which are about to leave their routers' hosts."""
-    await _add(db, FLOATING_ADDRESSES.where(*which))
+    await _add(db, FLOATING_ADDRESSES.where(*conditions))
 
 
 async def _add(db: Connection, leaving: sa.Select[Any]) -> None:
@@ -65,17 +65,17 @@ async def _add(db: Connection, leaving: sa.Select[Any]) -> None:
         return
     last = (await db.execute(sa.select(sa.func.max(host.change.c.number)))).scalar()
     key = sa.tuple_(TABLE.c.subnet_id, TABLE.c.address, TABLE.c.host)
-    again = [(row["subnet_id"], row["address"], row["host"]) for row in leaving_rows]
-    await rows.delete(db, TABLE, key.in_(again))
+    keys = [(row["subnet_id"], row["address"], row["host"]) for row in leaving_rows]
+    await rows.delete(db, TABLE, key.in_(keys))
     await rows.insert_all(db, TABLE, [{**row, "number": last or 0} for row in leaving_rows])
 
 
-async def lift(db: Connection, holder: Row) -> None:
+async def lift(db: Connection, port_row: Row) -> None:
     """End the quarantine of a port's addresses on its host after the guest released it.
 
     Entries for the port's former hosts remain until those hosts confirm.
     """
-    await rows.delete(db, TABLE, TABLE.c.port_id == holder["id"], TABLE.c.host == holder["host"])
+    await rows.delete(db, TABLE, TABLE.c.port_id == port_row["id"], TABLE.c.host == port_row["host"])
 
 
 async def add_retained(db: Connection, name: str, retained: Mapping[str, RetainedPort]) -> None:
@@ -96,12 +96,12 @@ async def add_retained(db: Connection, name: str, retained: Mapping[str, Retaine
     }
     existing_subnets = set((await db.execute(subnet_query)).scalars())
     columns = {"host": name, "number": 0}
-    fresh = [
+    new_rows = [
         {"subnet_id": key[0], "address": key[1], "port_id": port_id, **columns}
         for key, port_id in port_by_address.items()
         if key[0] in existing_subnets and key not in unavailable
     ]
-    await rows.insert_all(db, TABLE, fresh)
+    await rows.insert_all(db, TABLE, new_rows)
 
 
 def _pairs(table: sa.Table, subnets: Collection[str]) -> sa.Select[Any]:
@@ -132,10 +132,10 @@ async def release(
 
     The host must have applied a later state, and must no longer report the departed port as wired.
     """
-    done = TABLE.c.number < sent_versions.number(name, report.version)
-    releasable_query = sa.select(TABLE.c.port_id).where(TABLE.c.host == name, done)
-    if not (since := set((await db.execute(releasable_query)).scalars())):
+    is_applied = TABLE.c.number < sent_versions.number(name, report.version)
+    releasable_query = sa.select(TABLE.c.port_id).where(TABLE.c.host == name, is_applied)
+    if not (port_ids := set((await db.execute(releasable_query)).scalars())):
         return
-    still_bound = sa.select(PORTS.c.id).where(PORTS.c.id.in_(since), PORTS.c.host == name)
-    wired = since & set(report.ports) - set((await db.execute(still_bound)).scalars())
-    await rows.delete(db, TABLE, TABLE.c.host == name, done, TABLE.c.port_id.in_(since - wired))
+    still_bound = sa.select(PORTS.c.id).where(PORTS.c.id.in_(port_ids), PORTS.c.host == name)
+    wired = port_ids & set(report.ports) - set((await db.execute(still_bound)).scalars())
+    await rows.delete(db, TABLE, TABLE.c.host == name, is_applied, TABLE.c.port_id.in_(port_ids - wired))

@@ -74,11 +74,11 @@ def _parse_set(kind: str, name: str, rest: str) -> Part:
     if not rest.endswith("}"):
         raise ValueError(f"{kind} {name} is not terminated")
     rest = rest[:-1].strip()
-    inside = SET_ELEMENTS.fullmatch(rest)
-    if inside is None:
+    match = SET_ELEMENTS.fullmatch(rest)
+    if match is None:
         return Part(kind, name, rest)
-    pairs = (element.partition(" : ") for element in inside[2].split(", "))
-    return Part(kind, name, inside[1], elements={key: value for key, _, value in pairs})
+    pairs = (element.partition(" : ") for element in match[2].split(", "))
+    return Part(kind, name, match[1], elements={key: value for key, _, value in pairs})
 
 
 def change(before: Table, after: Table) -> str | None:
@@ -100,7 +100,7 @@ def change(before: Table, after: Table) -> str | None:
 def _commands(table_ref: str, old: dict[str, Part], new: dict[str, Part]) -> Iterator[str]:
     """Yield commands so that objects are added before, and deleted after, their users."""
     added = [part for name, part in new.items() if name not in old]
-    gone = [part for name, part in old.items() if name not in new]
+    removed = [part for name, part in old.items() if name not in new]
     changed = [part for name, part in new.items() if name in old and old[name] != part]
     for part in sorted(added, key=lambda candidate: candidate.kind == "chain"):
         head = f" {{ {part.head} }}" if part.head else ""
@@ -115,9 +115,9 @@ def _commands(table_ref: str, old: dict[str, Part], new: dict[str, Part]) -> Ite
         if part.kind != "chain":
             old_elements = old[part.name].elements if part.name in old else {}
             yield from _elements(table_ref, part, old_elements)
-    for part in gone:  # Flush all removed parts first, because they may reference each other.
+    for part in removed:  # Flush all removed parts first, because they may reference each other.
         yield f"flush {part.kind} {table_ref} {part.name}"
-    for part in gone:
+    for part in removed:
         yield f"delete {part.kind} {table_ref} {part.name}"
 
 

@@ -59,25 +59,25 @@ def _limits(number: int, conntrack_max: int) -> list[str]:
     """Return a project's set and chain, for a conntrack table of `conntrack_max` entries."""
     bucket_count = max(conntrack_max // SHARE // PART_MAX, 1)
     # A power of two, because a mask selects the bucket.
-    parts = min(1 << (bucket_count.bit_length() - 1), PARTS_MAX)
-    part = max(conntrack_max // SHARE // parts, 1)
+    buckets = min(1 << (bucket_count.bit_length() - 1), PARTS_MAX)
+    bucket_limit = max(conntrack_max // SHARE // buckets, 1)
     rate = max(conntrack_max // SHARE // CLOSED_S, 1)
     return [
-        f"set h_{number} {{ typeof ct id; size {parts}; flags dynamic; }}",
+        f"set h_{number} {{ typeof ct id; size {buckets}; flags dynamic; }}",
         f"chain c_{number} {{",
         f"limit rate over {rate}/second burst {rate} packets drop",
-        f"add @h_{number} {{ ct id & {parts - 1:#x} ct count over {part} }} drop",
+        f"add @h_{number} {{ ct id & {buckets - 1:#x} ct count over {bucket_limit} }} drop",
         "}",
     ]
 
 
 def _map(name: str, kind: str, elements: Iterable[str]) -> str:
     content = ", ".join(elements)
-    inside = f"elements = {{ {content} }}; " if content else ""
-    return f"map {name} {{ type {kind} : verdict; {inside}}}"
+    body = f"elements = {{ {content} }}; " if content else ""
+    return f"map {name} {{ type {kind} : verdict; {body}}}"
 
 
-def _unsecured_port_chains(number: int, payer: int) -> list[str]:
+def _unsecured_port_chains(number: int, share: int) -> list[str]:
     """Return the chains that mark the connections of a port without port security.
 
     For other ports, the security group rules set the mark.
@@ -85,11 +85,11 @@ def _unsecured_port_chains(number: int, payer: int) -> list[str]:
     return [
         f"chain b_{number} {{",
         marked(BEGAN, number)[1],
-        f"goto c_{payer}",
+        f"goto c_{share}",
         "}",
         f"chain s_{number} {{",
         marked(SPOKEN_TO, number)[1],
-        f"goto c_{payer}",
+        f"goto c_{share}",
         "}",
     ]
 
@@ -99,11 +99,11 @@ def table(
     numbers: Mapping[str, int],
     networks: Iterable[Network],
     conntrack_max: int,
-    legs: Mapping[str, tuple[str, str]] = MappingProxyType({}),
+    router_ports: Mapping[str, tuple[str, str]] = MappingProxyType({}),
 ) -> Table:
     """Return the table that enforces connection limits.
 
-    `ports` holds the host's guest ports. `legs` maps each local router port to its project and
+    `ports` holds the host's guest ports. `router_ports` maps each local router port to its project and
     network. `numbers` holds the mark numbers of all these ports.
 
     Raises:
@@ -115,32 +115,32 @@ def table(
         key: f"{port.project_id} {projects.get(port.network_id, '')}" for key, port in ports.items()
     }
     routers = {
-        key: f"{project} {projects.get(network, '')}" for key, (project, network) in legs.items()
+        key: f"{project} {projects.get(network, '')}" for key, (project, network) in router_ports.items()
     }
-    payers = names.assign_numbers({*guests.values(), *routers.values(), *bridges.values()})
+    share_numbers = names.assign_numbers({*guests.values(), *routers.values(), *bridges.values()})
     lines: list[str] = []
-    began, spoken_to = [], []
-    for number in sorted(payers.values()):
+    by_initiator, by_responder = [], []
+    for number in sorted(share_numbers.values()):
         lines += _limits(number, conntrack_max)
     for port_id, port in sorted(ports.items()):
-        number, payer = numbers[port_id], payers[guests[port_id]]
+        number, share = numbers[port_id], share_numbers[guests[port_id]]
         if not port.port_security:
-            lines += _unsecured_port_chains(number, payer)
+            lines += _unsecured_port_chains(number, share)
         first, second = (
-            (f"c_{payer}",) * 2 if port.port_security else (f"b_{number}", f"s_{number}")
+            (f"c_{share}",) * 2 if port.port_security else (f"b_{number}", f"s_{number}")
         )
-        began.append(f"{number << 16:#010x} : goto {first}")
-        spoken_to.append(f"{number:#010x} : goto {second}")
+        by_initiator.append(f"{number << 16:#010x} : goto {first}")
+        by_responder.append(f"{number:#010x} : goto {second}")
     for port_id, share_key in sorted(routers.items()):
-        began.append(f"{numbers[port_id] << 16:#010x} : goto c_{payers[share_key]}")
-        spoken_to.append(f"{numbers[port_id]:#010x} : goto c_{payers[share_key]}")
-    crossed = [
-        f'"{bridge}" : goto c_{payers[share_key]}' for bridge, share_key in sorted(bridges.items())
+        by_initiator.append(f"{numbers[port_id] << 16:#010x} : goto c_{share_numbers[share_key]}")
+        by_responder.append(f"{numbers[port_id]:#010x} : goto c_{share_numbers[share_key]}")
+    by_bridge = [
+        f'"{bridge}" : goto c_{share_numbers[share_key]}' for bridge, share_key in sorted(bridges.items())
     ]
     lines += [
-        _map("began", "mark", began),
-        _map("spoken_to", "mark", spoken_to),
-        _map("crossed", "ifname", crossed),
+        _map("began", "mark", by_initiator),
+        _map("spoken_to", "mark", by_responder),
+        _map("crossed", "ifname", by_bridge),
         "chain counting {",
         f"meta mark & {BEGAN:#010x} vmap @began",
         f"meta mark & {SPOKEN_TO:#010x} vmap @spoken_to",

@@ -88,8 +88,8 @@ def host_names(network: Network) -> dict[str, str]:
         project = port.project_id or port.id
         claimed = {name.removesuffix("."), name.partition(".")[0]}
         reserved = name.endswith(".") or not RESERVED_HOST_NAMES.isdisjoint(claimed)
-        refused = not generated.isdisjoint(claimed) or (reserved and foreign(port))
-        if not refused and all(
+        rejected = not generated.isdisjoint(claimed) or (reserved and foreign(port))
+        if not rejected and all(
             project_by_name.get(claimed_name, project) == project for claimed_name in claimed
         ):
             project_by_name |= dict.fromkeys(claimed, project)
@@ -172,28 +172,28 @@ def name_lines(port: Port, dns_name: str) -> Iterator[str]:
 
 def port_options(port: Port) -> tuple[list[str], str]:
     """Return a port's valid DHCP option lines, and an error message for invalid ones."""
-    lines, wrong = [], []
+    lines, errors = [], []
     for option in port.options:
         try:
             line = dhcp_options.line(option.name, option.value, option.ip_version)
         except dhcp_options.OtherVersion:
             continue
         except ValueError as error:
-            wrong.append(str(error))
+            errors.append(str(error))
         else:
             lines.append(f"tag:{tag(port.id)},{line}")
-    return lines, "; ".join(wrong)
+    return lines, "; ".join(errors)
 
 
 def _ipv4_options(subnet: Subnet, server_address: str) -> Iterator[str]:
-    mark = f"tag:{tag(subnet.id)}"
+    tag_prefix = f"tag:{tag(subnet.id)}"
     gateway = values.address(subnet.gateway) if subnet.gateway else ""
-    yield f"{mark},option:router,{gateway}" if gateway else f"{mark},option:router"
+    yield f"{tag_prefix},option:router,{gateway}" if gateway else f"{tag_prefix},option:router"
     servers = [values.address(server) for server in subnet.nameservers] or [server_address]
     yield (
-        f"{mark},option:dns-server"
+        f"{tag_prefix},option:dns-server"
         if servers == [NONE]
-        else f"{mark},option:dns-server,{','.join(servers)}"
+        else f"{tag_prefix},option:dns-server,{','.join(servers)}"
     )
     routes = [(METADATA, server_address)]
     routes += [
@@ -205,8 +205,8 @@ def _ipv4_options(subnet: Subnet, server_address: str) -> Iterator[str]:
             routes.append((f"{gateway}/32", NONE))
         routes.append((ANY[4], gateway))
     text = ",".join(f"{destination},{via}" for destination, via in routes)
-    yield f"{mark},option:classless-static-route,{text}"
-    yield f"{mark},249,{text}"
+    yield f"{tag_prefix},option:classless-static-route,{text}"
+    yield f"{tag_prefix},249,{text}"
 
 
 def _ipv6_options(subnet: Subnet, server_address: str) -> Iterator[str]:
@@ -255,38 +255,38 @@ def service(
     """
     hosts: list[str] = []
     options = list(subnet_options(network))
-    marks: list[str] = []
-    listed: list[str] = []
+    tag_lines: list[str] = []
+    dns_lines: list[str] = []
     leases: set[tuple[str, str]] = set()
     faults: dict[str, str] = {}
-    own_names = host_names(network)
+    granted_names = host_names(network)
     qualified_names = sorted(
         {
             hostname.lower().removesuffix(".")
-            for hostname in own_names.values()
+            for hostname in granted_names.values()
             if hostname[-1] == "."
         }
     )
     for port in sorted(network.ports, key=lambda candidate: candidate.id):
         try:
-            dns_name = own_names.get(port.id, "")
+            dns_name = granted_names.get(port.id, "")
             lines = list(host_lines(network, port, dns_name))
             addresses = list(name_lines(port, dns_name))
         except ValueError as error:
             faults[port.id] = str(error)
             continue
         hosts += lines
-        listed += addresses
+        dns_lines += addresses
         leases |= {
             (values.mac(port.mac), values.address(fixed_ip.address)) for fixed_ip in port.addresses
         }
-        own_options, wrong = port_options(port)
-        if wrong:
-            faults[port.id] = wrong
-        if own_options:
-            options += own_options
+        extra_options, errors = port_options(port)
+        if errors:
+            faults[port.id] = errors
+        if extra_options:
+            options += extra_options
             # Do not use `set:` in the hosts file, because dnsmasq 2.90 then crashes on reload.
-            marks.append(f"dhcp-mac=set:{tag(port.id)},{values.mac(port.mac)}")
+            tag_lines.append(f"dhcp-mac=set:{tag(port.id)},{values.mac(port.mac)}")
     config = (
         f"interface={names.namespace_veth(network.dhcp_port)}",
         f"domain={DOMAIN}",
@@ -299,9 +299,9 @@ def service(
         f"dhcp-option-force=option:mtu,{int(network.mtu)}",
         f"dhcp-lease-max={max(1000, 2 * len(network.ports))}",
         *ranges(network),
-        *marks,
+        *tag_lines,
     )
-    files = {"hosts": _text(hosts), "options": _text(options), "names": _text(listed)}
+    files = {"hosts": _text(hosts), "options": _text(options), "names": _text(dns_lines)}
     return Service(network.id, space, config, files, frozenset(leases)), faults
 
 

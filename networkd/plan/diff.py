@@ -81,8 +81,8 @@ def _links(desired: Namespace, observed: ObservedNamespace, host_space: str) -> 
 
 def _added_links(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
     for name, link in desired.links.items():
-        made_here = link.kind != "veth" or link.peer
-        if made_here and (
+        is_created_here = link.kind != "veth" or link.peer
+        if is_created_here and (
             name not in observed.links or not can_update_in_place(link, observed.links[name])
         ):
             yield AddLink(desired.name, link, link.owner)
@@ -127,13 +127,13 @@ def clashes(desired: Namespace, observed: ObservedNamespace) -> dict[tuple[str, 
         for address in addresses - observed.addresses.get(link, frozenset()):
             network = ip_interface(address).network
             for other, other_addresses in sorted(observed.addresses.items()):
-                near = [
-                    two
-                    for two in other_addresses
-                    if ip_interface(two).network.version == network.version
+                same_version = [
+                    existing
+                    for existing in other_addresses
+                    if ip_interface(existing).network.version == network.version
                 ]
                 if other != link and any(
-                    network.overlaps(ip_interface(two).network) for two in near
+                    network.overlaps(ip_interface(existing).network) for existing in same_version
                 ):
                     conflicts[link, address] = (
                         f"{address} is skipped: interface {other} on this machine is already "
@@ -148,18 +148,18 @@ def is_unmanaged(address: str, link: str) -> bool:
 
 
 def _addresses(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
-    left_out = clashes(desired, observed)
+    conflicts = clashes(desired, observed)
     for link in [*desired.links, *(("lo",) if "lo" in desired.addresses else ())]:
         owner = desired.links[link].owner if link in desired.links else desired.owner
-        should, has = (
+        planned, actual = (
             desired.addresses.get(link, frozenset()),
             observed.addresses.get(link, frozenset()),
         )
-        for address in sorted(has - should):
+        for address in sorted(actual - planned):
             if not is_unmanaged(address, link):
                 yield RemoveAddress(desired.name, link, address, owner)
-        for address in sorted(should - has):
-            if (link, address) not in left_out:
+        for address in sorted(planned - actual):
+            if (link, address) not in conflicts:
                 yield AddAddress(desired.name, link, address, owner)
 
 
@@ -188,35 +188,35 @@ def _routes(paths: Iterable[Path]) -> dict[tuple[str, int], tuple[Path, ...]]:
 def _paths(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
     if desired.name == MACHINE:
         return
-    should, has = (
+    planned, actual = (
         _routes({*desired.paths, *connected_routes(desired, observed)}),
         _routes(observed.paths),
     )
-    for key, paths in has.items():
+    for key, paths in actual.items():
         # The kernel removes such a route with its address.
-        of_kernel = all(not path.via and not path.on_link for path in paths)
-        goes_anyway = any(path.link and path.link not in desired.links for path in paths)
-        if key not in should and not of_kernel and not goes_anyway:
+        is_connected = all(not path.via and not path.on_link for path in paths)
+        link_is_removed = any(path.link and path.link not in desired.links for path in paths)
+        if key not in planned and not is_connected and not link_is_removed:
             yield RemoveRoute(desired.name, paths, desired.owner)
-    for key, paths in should.items():
-        if has.get(key) != paths and all(desired.links[path.link].up for path in paths):
+    for key, paths in planned.items():
+        if actual.get(key) != paths and all(desired.links[path.link].up for path in paths):
             yield SetRoute(desired.name, paths, desired.owner)
 
 
 def _floods(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
-    for link, should in desired.floods.items():
+    for link, planned in desired.floods.items():
         owner = desired.links[link].owner
-        has = observed.floods.get(link, frozenset())
-        yield from (RemoveFlood(desired.name, link, peer, owner) for peer in sorted(has - should))
-        yield from (AddFlood(desired.name, link, peer, owner) for peer in sorted(should - has))
+        actual = observed.floods.get(link, frozenset())
+        yield from (RemoveFlood(desired.name, link, peer, owner) for peer in sorted(actual - planned))
+        yield from (AddFlood(desired.name, link, peer, owner) for peer in sorted(planned - actual))
 
 
 def _rules(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
-    should = {(table.family, table.name): table for table in desired.tables}
+    planned = {(table.family, table.name): table for table in desired.tables}
     changed = tuple(
-        table for key, table in should.items() if observed.tables.get(key) != table.digest
+        table for key, table in planned.items() if observed.tables.get(key) != table.digest
     )
-    stale = tuple(sorted(observed.tables.keys() - should.keys()))
+    stale = tuple(sorted(observed.tables.keys() - planned.keys()))
     if changed or stale:
         unchanged_since_load = tuple(
             table
@@ -233,27 +233,27 @@ def steps(
 
     Run the wiring steps only after the creation steps of all namespaces.
     """
-    making: list[Step] = []
+    creation: list[Step] = []
     if observed is None:
-        making.append(AddNamespace(desired.name, desired.owner))
-    now = observed or EMPTY_NAMESPACE
-    making += _links(desired, now, host_space)
-    making += [
+        creation.append(AddNamespace(desired.name, desired.owner))
+    current = observed or EMPTY_NAMESPACE
+    creation += _links(desired, current, host_space)
+    creation += [
         Setting(desired.name, key, value, desired.owner)
         for key, value in desired.settings.items()
-        if now.settings.get(key) != value
+        if current.settings.get(key) != value
     ]
-    making += _added_links(desired, now)
-    making += _rules(desired, now)
+    creation += _added_links(desired, current)
+    creation += _rules(desired, current)
     wiring: list[Step] = []
-    wiring += _floods(desired, now)
-    changes = list(_changes(desired, now))
+    wiring += _floods(desired, current)
+    changes = list(_changes(desired, current))
     # Bring taps up last, when their network is ready.
     changes.sort(key=lambda step: isinstance(step, SetLink) and _is_tap(desired, step.name))
-    wiring += _addresses(desired, now)
+    wiring += _addresses(desired, current)
     wiring += changes
-    wiring += _paths(desired, now)
-    return making, wiring
+    wiring += _paths(desired, current)
+    return creation, wiring
 
 
 def _is_tap(desired: Namespace, name: str) -> bool:

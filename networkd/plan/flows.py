@@ -37,8 +37,8 @@ class Translations:
     `left` holds the internal addresses that have been removed from their ports.
     """
 
-    def __init__(self, router: Router, left: frozenset[str] = frozenset()) -> None:
-        self._left = left
+    def __init__(self, router: Router, released: frozenset[str] = frozenset()) -> None:
+        self._left = released
         self._own, self._translate = snat_address(router), router.translate
         self._floating = {
             (floating_ip.outside, floating_ip.inside) for floating_ip in router.floating
@@ -47,15 +47,15 @@ class Translations:
 
     def allow(self, flow: Flow) -> bool:
         """Return True if the router would still translate the connection the same way."""
-        inward, outward = flow.target != flow.answer_source, flow.source != flow.answer_target
-        if inward and (flow.answer_source in self._left or not self._inward(flow)):
+        is_dnat, is_snat = flow.target != flow.answer_source, flow.source != flow.answer_target
+        if is_dnat and (flow.answer_source in self._left or not self._inward(flow)):
             return False
-        if not outward:
+        if not is_snat:
             return True
         if flow.source in self._left:
             return False
         if flow.answer_target == self._own:  # SNAT to the router's address, or a hairpin.
-            return self._translate or inward
+            return self._translate or is_dnat
         return (flow.answer_target, flow.source) in self._floating
 
     def _inward(self, flow: Flow) -> bool:

@@ -53,9 +53,9 @@ ALWAYS_ALLOWED = {
 }
 
 
-def _bounded(value: int, most: int) -> int:
-    if not 0 <= value <= most:
-        raise ValueError(f"{value} is not between 0 and {most}")
+def _bounded(value: int, maximum: int) -> int:
+    if not 0 <= value <= maximum:
+        raise ValueError(f"{value} is not between 0 and {maximum}")
     return value
 
 
@@ -114,10 +114,10 @@ def members_set(group_id: str, version: int) -> str:
     return f"m{version}_{names.symbol(group_id)}"
 
 
-def _remote_match(rule: Rule, members: Mapping[str, Iterable[str]], where: str) -> str | None:
+def _remote_match(rule: Rule, members: Mapping[str, Iterable[str]], prefix: str) -> str | None:
     """Return the match for a rule's remote side, or None if it matches no address.
 
-    `where` is a prefix that selects the packet's or the connection's address.
+    `prefix` is a prefix that selects the packet's or the connection's address.
 
     Raises:
         ValueError: The ethertype or an address is invalid.
@@ -126,17 +126,17 @@ def _remote_match(rule: Rule, members: Mapping[str, Iterable[str]], where: str) 
     if version is None:
         raise ValueError(f"{rule.ethertype[:80]!r} is not a valid ethertype")
     text = f"meta nfproto ipv{version} "
-    far = f"{where}{'ip' if version == 4 else 'ip6'} {REMOTE_ADDRESS_FIELD[rule.direction]} "
+    remote = f"{prefix}{'ip' if version == 4 else 'ip6'} {REMOTE_ADDRESS_FIELD[rule.direction]} "
     if rule.remote_group:
         if not values.collapsed(members.get(rule.remote_group, ()), version):
             return None
-        text += f"{far}@{members_set(rule.remote_group, version)} "
+        text += f"{remote}@{members_set(rule.remote_group, version)} "
     elif rule.remote_cidrs:
         networks = values.collapsed(rule.remote_cidrs, version)
         if not networks:
             return None
         if values.length(networks[0]):
-            text += f"{far}{nft_operand(networks)} "
+            text += f"{remote}{nft_operand(networks)} "
     return text
 
 
@@ -146,8 +146,8 @@ def match(rule: Rule, members: Mapping[str, Iterable[str]]) -> str | None:
     Raises:
         ValueError: The rule is invalid.
     """
-    far = _remote_match(rule, members, "")
-    return None if far is None else far + _protocol(rule)
+    remote = _remote_match(rule, members, "")
+    return None if remote is None else remote + _protocol(rule)
 
 
 def return_traffic_matches(rule: Rule, members: Mapping[str, Iterable[str]]) -> list[str]:
@@ -156,8 +156,8 @@ def return_traffic_matches(rule: Rule, members: Mapping[str, Iterable[str]]) -> 
     Raises:
         ValueError: The rule is invalid.
     """
-    far = _remote_match(rule, members, "ct original ")
-    return [] if far is None else [far + protocol_match for protocol_match in _reply_matches(rule)]
+    remote = _remote_match(rule, members, "ct original ")
+    return [] if remote is None else [remote + protocol_match for protocol_match in _reply_matches(rule)]
 
 
 def group_chains(group: Group, side: str, members: Mapping[str, Iterable[str]]) -> list[str]:
@@ -168,7 +168,7 @@ def group_chains(group: Group, side: str, members: Mapping[str, Iterable[str]]) 
     """
     rules = [rule for rule in group.rules if rule.direction == side]
     forward = {expression for rule in rules if (expression := match(rule, members)) is not None}
-    back = (
+    replies = (
         {expression for rule in rules for expression in return_traffic_matches(rule, members)}
         if group.stateful
         else ()
@@ -178,7 +178,7 @@ def group_chains(group: Group, side: str, members: Mapping[str, Iterable[str]]) 
     return [
         *lines,
         f"chain b{name} {{",
-        *(f"{expression}accept" for expression in sorted(back)),
+        *(f"{expression}accept" for expression in sorted(replies)),
         "}",
     ]
 
@@ -195,12 +195,12 @@ def _stale_address_rules(port: Port) -> list[str]:
     lines = []
     for version, family in ((4, "ip"), (6, "ip6")):
         of_version = values.collapsed(allowed, version)
-        outside = (
+        foreign_match = (
             f"{family} daddr != {nft_operand(of_version)}"
             if of_version
             else f"meta nfproto ipv{version}"
         )
-        lines.append(f"ct state established,related {outside} drop")
+        lines.append(f"ct state established,related {foreign_match} drop")
     return lines
 
 
@@ -209,21 +209,21 @@ def _conntrack_rules(number: int, side: str, groups: list[Group]) -> list[str]:
 
     Connections that the port initiated use its egress rules, and others use its ingress rules.
     """
-    ahead, back = (BEGAN, SPOKEN_TO) if side == SENT else (SPOKEN_TO, BEGAN)
-    is_ahead, own_ahead = marked(ahead, number)
-    is_back, own_back = marked(back, number)
+    original_mask, reply_mask = (BEGAN, SPOKEN_TO) if side == SENT else (SPOKEN_TO, BEGAN)
+    match_original, set_original = marked(original_mask, number)
+    match_reply, set_reply = marked(reply_mask, number)
     # Connections that started before ownership marks were in place.
     ownerless = f"ct mark & {COUNTED:#010x} == 0x00000000"
     lines = [
         "ct state invalid drop",
-        f"ct state new,established ct direction original {own_ahead}",
-        f"ct state established ct direction reply {ownerless} {own_back}",
+        f"ct state new,established ct direction original {set_original}",
+        f"ct state established ct direction reply {ownerless} {set_reply}",
     ]
     for group in groups:
         name = names.symbol(group.id)
-        answers_chain, errors_chain = f"b{SIDES[OTHER[side]]}_{name}", f"b{SIDES[side]}_{name}"
-        lines.append(f"ct direction reply {is_back} jump {answers_chain}")
-        lines.append(f"ct state related ct direction original {is_ahead} jump {errors_chain}")
+        replies_chain, errors_chain = f"b{SIDES[OTHER[side]]}_{name}", f"b{SIDES[side]}_{name}"
+        lines.append(f"ct direction reply {match_reply} jump {replies_chain}")
+        lines.append(f"ct state related ct direction original {match_original} jump {errors_chain}")
     return lines
 
 

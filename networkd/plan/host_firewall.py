@@ -58,7 +58,7 @@ def _tunnels(host_config: HostConfig, tunnels: Mapping[Link, frozenset[str]]) ->
         for peer in others
         if values.version(peer) == values.version(link.local)
     }
-    away = (
+    interface_check = (
         f'iifname != "{values.device(host_config.tunnel_device)}" drop'
         if host_config.tunnel_device
         else "fib saddr . iif oif missing drop"
@@ -68,7 +68,7 @@ def _tunnels(host_config: HostConfig, tunnels: Mapping[Link, frozenset[str]]) ->
         _set("peers", f"{header} saddr . {header} daddr . {NUMBER}", peers),
         "chain tunnels {",
         f"{guest_traffic_match(host_config.host_space)} drop",
-        away,
+        interface_check,
         f"{header} saddr . {header} daddr . {NUMBER} @peers accept",
         "drop",
         "}",
@@ -121,15 +121,15 @@ def table(
     if tunnels:
         lines.append(f"udp dport {int(host_config.tunnel_port)} {NUMBER} @numbers goto tunnels")
     lines.append("}")
-    if outward := sorted(map(values.cidr, nat)):
-        inner = nft_operand(outward)
+    if masqueraded := sorted(map(values.cidr, nat)):
+        nat_operand = nft_operand(masqueraded)
         lines += [
             "chain leaving { type nat hook postrouting priority 100; policy accept;",
-            f"ip saddr {inner} ip daddr != {inner} masquerade",
+            f"ip saddr {nat_operand} ip daddr != {nat_operand} masquerade",
             "}",
             "chain passing { type filter hook forward priority -10; policy accept;",
             *(
-                f'ip saddr {inner} ct state new ct status ! dnat oifname "{pattern}" drop'
+                f'ip saddr {nat_operand} ct state new ct status ! dnat oifname "{pattern}" drop'
                 for pattern in PROTECTED_INTERFACES
             ),
             "}",

@@ -8,8 +8,8 @@ FAMILY, NAME = "inet", "rs_service"
 CONNECTIONS_MAX = 16  # Per source address.
 
 
-def lines(*more: str) -> list[str]:
-    """Return the set and the input chain of a namespace, with `more` rules appended."""
+def lines(*extra_rules: str) -> list[str]:
+    """Return the set and the input chain of a namespace, with `extra_rules` rules appended."""
     return [
         "set askers { type ipv4_addr; size 65535; flags dynamic; }",
         "chain answering { type filter hook input priority 0; policy accept;",
@@ -17,7 +17,7 @@ def lines(*more: str) -> list[str]:
             f"tcp dport 80 ct state new add @askers {{ ip saddr ct count over {CONNECTIONS_MAX} "
             "} drop"
         ),
-        *more,
+        *extra_rules,
         "}",
     ]
 

@@ -20,7 +20,7 @@ class MetadataPorts:
     def owner(self, network: str, address: str) -> str | None:
         """Return the ID of the guest port with an address in a network, or None."""
         try:
-            plain = values.address(address.partition("%")[0])
+            canonical = values.address(address.partition("%")[0])
         except ValueError:
             return None
-        return self._ports.get((network, plain))
+        return self._ports.get((network, canonical))

@@ -28,11 +28,11 @@ def forwarding_rule(forwarding: Forwarding) -> str:
     outside, inside = values.address(forwarding.outside), values.address(forwarding.inside)
     (low, high), first = forwarding.outside_ports, forwarding.inside_ports[0]
     match = f"ip daddr {outside} meta l4proto {forwarding.protocol} "
-    outer = str(low) if low == high else f"{low}-{high}"
+    external_ports = str(low) if low == high else f"{low}-{high}"
     if forwarding.has_single_target:
-        return f"{match}th dport {outer} dnat ip to {inside}:{first}"
+        return f"{match}th dport {external_ports} dnat ip to {inside}:{first}"
     if first == low:
-        return f"{match}th dport {outer} dnat ip to {inside}"
+        return f"{match}th dport {external_ports} dnat ip to {inside}"
     pairs = ", ".join(f"{low + n} : {inside} . {first + n}" for n in range(high - low + 1))
     return f"{match}dnat ip to th dport map {{ {pairs} }}"
 
@@ -125,10 +125,10 @@ def table(router: Router, sources: Sequence[str] = ()) -> Table:
     gateway = names.namespace_veth(router.gateway.port_id) if router.gateway else ""
     floating = list(map(pair, router.floating))
     # If an internal address has two floating IPs, outbound traffic uses the lower one.
-    outward = {inside: outside for outside, inside in sorted(floating, reverse=True)}
+    snat_map = {inside: outside for outside, inside in sorted(floating, reverse=True)}
     lines = [
         *_address_map("floating_in", floating),
-        *_address_map("floating_out", list(outward.items())),
+        *_address_map("floating_out", list(snat_map.items())),
         *sources,
         *_filter_chains(router, gateway),
         # The network namespaces serve DHCPv6, not the router.

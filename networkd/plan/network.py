@@ -102,22 +102,22 @@ def uplink(network: Network, host_config: HostConfig) -> tuple[Link, Link, froze
     """
     if network.kind != "flat":
         return None
-    inside = names.uplink_veth(network.physical)
+    bridge_end_name = names.uplink_veth(network.physical)
     machine_bridge = host_config.bridges.get(network.physical, "")
-    near = Link(inside, VETH, mtu(network), owner=network.id, master=names.bridge(network.id))
-    far = Link(
+    bridge_end = Link(bridge_end_name, VETH, mtu(network), owner=network.id, master=names.bridge(network.id))
+    machine_end = Link(
         names.machine_veth(host_config.host_space, network.physical),
         VETH,
         mtu(network),
         owner=network.id,
         master=values.device(machine_bridge) if machine_bridge else "",
-        peer=inside,
+        peer=bridge_end_name,
         peer_space=host_config.host_space,
     )
     addresses = (
         frozenset() if machine_bridge or not network.external else frozenset(_gateways(network))
     )
-    return near, far, addresses
+    return bridge_end, machine_end, addresses
 
 
 def _gateways(network: Network) -> Iterator[str]:
@@ -175,6 +175,6 @@ def _default(network: Network, port: Port, device: str) -> Iterator[Path]:
     for subnet in network.subnets:
         if subnet.gateway and subnet.ip_version == 4 and subnet.id in subnet_ids:
             gateway = ip_address(subnet.gateway)
-            elsewhere = gateway not in ip_network(subnet.cidr)
-            yield Path("0.0.0.0/0", str(gateway), device, on_link=elsewhere)
+            is_off_subnet = gateway not in ip_network(subnet.cidr)
+            yield Path("0.0.0.0/0", str(gateway), device, on_link=is_off_subnet)
             return

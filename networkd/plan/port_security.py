@@ -237,34 +237,34 @@ def ingress_chains(number: int, port: Port) -> tuple[str, ...]:
     )
 
 
-def _mss_clamp_rules(widths: Mapping[str, int]) -> list[str]:
+def _mss_clamp_rules(mtus: Mapping[str, int]) -> list[str]:
     """Return rules that clamp the TCP MSS to each tunnel's MTU.
 
     A guest may not know the MTU, and a bridge sends no ICMP errors.
     """
     lines = []
-    for mtu in sorted(set(widths.values())):
+    for mtu in sorted(set(mtus.values())):
         lines.append(f"chain w_{mtu} {{")
         for kind, headers in HEADERS_BYTES.items():
-            opening = f"meta protocol {kind} tcp flags & (syn | rst) == syn"
-            lines.append(f"{opening} tcp option maxseg size set {mtu - headers}")
+            syn_match = f"meta protocol {kind} tcp flags & (syn | rst) == syn"
+            lines.append(f"{syn_match} tcp option maxseg size set {mtu - headers}")
         lines.append("}")
     return [
         *lines,
-        *_map("widths", ((device, f"jump w_{mtu}") for device, mtu in sorted(widths.items()))),
+        *_map("widths", ((device, f"jump w_{mtu}") for device, mtu in sorted(mtus.items()))),
     ]
 
 
 def _map(name: str, elements: Iterable[tuple[str, str]]) -> list[str]:
     content = ", ".join(f'"{device}" : {verdict}' for device, verdict in elements)
-    inside = f"elements = {{ {content} }}; " if content else ""
-    return [f"map {name} {{ type ifname : verdict; {inside}}}"]
+    body = f"elements = {{ {content} }}; " if content else ""
+    return [f"map {name} {{ type ifname : verdict; {body}}}"]
 
 
 def _set(name: str, elements: Iterable[str]) -> list[str]:
     content = ", ".join(elements)
-    inside = f"elements = {{ {content} }}; " if content else ""
-    return [f"set {name} {{ type ifname . ether_addr; {inside}}}"]
+    body = f"elements = {{ {content} }}; " if content else ""
+    return [f"set {name} {{ type ifname . ether_addr; {body}}}"]
 
 
 class Tunnels(NamedTuple):
@@ -283,8 +283,8 @@ def table(
     numbers: Mapping[str, int],
     served: list[Network],
     tunnels: Tunnels = NO_TUNNELS,
-    legs: Iterable[str] = (),
-    exits: Mapping[str, Iterable[str]] = MappingProxyType({}),
+    router_ports: Iterable[str] = (),
+    non_guest_links: Mapping[str, Iterable[str]] = MappingProxyType({}),
 ) -> Table:
     """Return the port security table of a host.
 
@@ -298,18 +298,18 @@ def table(
         numbers: Mark numbers of all guest and router ports.
         served: Networks with DHCP on this host.
         tunnels: The host's tunnels.
-        legs: IDs of the local router ports.
-        exits: For each bridge, the interfaces that do not lead to a guest.
+        router_ports: IDs of the local router ports.
+        non_guest_links: For each bridge, the interfaces that do not lead to a guest.
 
     Raises:
         ValueError: An ID, MAC or address is invalid.
     """
-    elsewhere = (
+    local_macs = (
         f'"{device}" . {values.mac(guest.mac)}'
         for guest in ports.values()
-        for device in exits.get(names.bridge(guest.network_id), ())
+        for device in non_guest_links.get(names.bridge(guest.network_id), ())
     )
-    lines = [*_set("elsewhere", sorted(elsewhere)), *_uplink_chain(tunnels.nodes, tunnels.port)]
+    lines = [*_set("elsewhere", sorted(local_macs)), *_uplink_chain(tunnels.nodes, tunnels.port)]
     lines += _mss_clamp_rules(tunnels.widths)
     senders, receivers = [], []
     for port_id, port in sorted(ports.items()):
@@ -323,7 +323,7 @@ def table(
             lines += unsecured_port_chains(number, port)
             senders.append((device, f"goto u_{number}"))
             receivers.append((device, f"goto v_{number}"))
-    for port_id in sorted(legs):
+    for port_id in sorted(router_ports):
         number, device = numbers[port_id], names.bridge_veth(port_id)
         lines += _router_port_chains(number)
         senders.append((device, f"goto u_{number}"))

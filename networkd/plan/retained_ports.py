@@ -27,41 +27,41 @@ def local_part(state: HostState) -> HostState:
     return msgspec.structs.replace(state, version="", networks=networks, gone=())
 
 
-def with_retained(state: HostState, has: HostState) -> HostState:
+def with_retained(state: HostState, previous: HostState) -> HostState:
     """Return the desired state plus resources that it neither lists nor deletes.
 
-    `has` is the `local_part` of the previous state.
+    `previous` is the `local_part` of the previous state.
     """
     if state.gone is None:
         return state
     ports = {port.id for network in state.networks for port in network.ports}
-    left = _without(has, ports | {router.id for router in state.routers} | {*state.gone})
+    retained = _without(previous, ports | {router.id for router in state.routers} | {*state.gone})
     networks = {network.id: network for network in state.networks}
     used_vxlan_ids = {network.number for network in state.networks if network.number}
     usable = {
         network.id
-        for network in left.networks
+        for network in retained.networks
         if network.id in networks or network.number not in used_vxlan_ids
     }
-    routers = tuple(router for router in left.routers if usable.issuperset(_networks_of(router)))
-    left = msgspec.structs.replace(left, routers=routers)
-    needed = usable.intersection(_used_network_ids(left))
+    routers = tuple(router for router in retained.routers if usable.issuperset(_networks_of(router)))
+    retained = msgspec.structs.replace(retained, routers=routers)
+    needed = usable.intersection(_used_network_ids(retained))
     if not needed:
         return state
-    for old_network in left.networks:
+    for old_network in retained.networks:
         if old_network.id in needed:
             networks[old_network.id] = (
                 _merge_network(networks[old_network.id], old_network)
                 if old_network.id in networks
                 else old_network
             )
-    groups = {group.id: group for group in (*left.groups, *state.groups)}
+    groups = {group.id: group for group in (*retained.groups, *state.groups)}
     return msgspec.structs.replace(
         state,
         networks=tuple(networks.values()),
         routers=(*state.routers, *routers),
         groups=tuple(groups.values()),
-        members=left.members | state.members,
+        members=retained.members | state.members,
     )
 
 
@@ -98,7 +98,7 @@ def _used_network_ids(state: HostState) -> Iterator[str]:
 
 
 def _networks_of(router: Router) -> Iterator[str]:
-    yield from (leg.network_id for leg in (*router.ports, router.gateway) if leg is not None)
+    yield from (router_port.network_id for router_port in (*router.ports, router.gateway) if router_port is not None)
 
 
 def _merge_network(network: Network, retained: Network) -> Network:

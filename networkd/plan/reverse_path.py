@@ -20,9 +20,9 @@ from networkd.plan.port_security import nft_operand
 HEADERS = {4: "ip", 6: "ip6"}
 
 
-def _verdict(homes: Iterable[RouterPort], verdict: str) -> list[str]:
+def _verdict(router_ports: Iterable[RouterPort], verdict: str) -> list[str]:
     """Return rules that apply a verdict to sources in the given interfaces' networks."""
-    cidrs = [f"{address}/{length}" for leg in homes for address, length in leg.addresses]
+    cidrs = [f"{address}/{length}" for port in router_ports for address, length in port.addresses]
     by_header = ((HEADERS[version], values.collapsed(cidrs, version)) for version in HEADERS)
     return [
         f"{header} saddr {nft_operand(prefixes)} {verdict}"
@@ -35,25 +35,25 @@ def _same_owner(network: Network, other: Network) -> bool:
     return bool(network.project_id) and network.project_id == other.project_id
 
 
-def lines(legs: Iterable[RouterPort], networks: Mapping[str, Network]) -> list[str]:
+def lines(router_ports: Iterable[RouterPort], networks: Mapping[str, Network]) -> list[str]:
     """Return the source check chains for a router's interfaces on known networks.
 
     Raises:
         ValueError: An ID or address is invalid.
     """
-    interfaces = [leg for leg in legs if leg.network_id in networks]
+    interfaces = [port for port in router_ports if port.network_id in networks]
     rules: list[str] = []
-    for leg in interfaces:
-        home = networks[leg.network_id]
-        near = [other for other in interfaces if other.network_id == home.id]
+    for port in interfaces:
+        network = networks[port.network_id]
+        same_network = [other for other in interfaces if other.network_id == network.id]
         foreign = [
             other
             for other in interfaces
-            if other not in near and not _same_owner(home, networks[other.network_id])
+            if other not in same_network and not _same_owner(network, networks[other.network_id])
         ]
         rules += [
-            f"chain from_{names.symbol(leg.port_id)} {{",
-            *_verdict(near, "accept"),
+            f"chain from_{names.symbol(port.port_id)} {{",
+            *_verdict(same_network, "accept"),
             *_verdict(foreign, "drop"),
             "fib saddr . iif oif missing drop",
             "}",
@@ -63,10 +63,10 @@ def lines(legs: Iterable[RouterPort], networks: Mapping[str, Network]) -> list[s
         # Link-local sources, which are never forwarded.
         "ip6 saddr { ::, fe80::/10 } accept",
     ]
-    ways = sorted(
-        f'"{names.namespace_veth(leg.port_id)}" : goto from_{names.symbol(leg.port_id)}'
-        for leg in interfaces
+    jumps = sorted(
+        f'"{names.namespace_veth(port.port_id)}" : goto from_{names.symbol(port.port_id)}'
+        for port in interfaces
     )
-    if ways:
-        rules.append(f"iifname vmap {{ {', '.join(ways)} }}")
+    if jumps:
+        rules.append(f"iifname vmap {{ {', '.join(jumps)} }}")
     return [*rules, "}"]

@@ -100,12 +100,12 @@ def _extra_routes(router: Router) -> dict[str, list[Path]]:
     by_destination: dict[str, list[Path]] = {}
     for route in router.routes:
         destination, via = values.cidr(route.destination), values.address(route.nexthop)
-        leg_there = next(
+        egress_port = next(
             (router_port for router_port in all_ports(router) if _is_on_link(via, router_port)),
             None,
         )
-        if leg_there is not None:
-            path = Path(destination, via, names.namespace_veth(leg_there.port_id))
+        if egress_port is not None:
+            path = Path(destination, via, names.namespace_veth(egress_port.port_id))
             by_destination.setdefault(destination, []).append(path)
     return by_destination
 
@@ -121,20 +121,20 @@ def paths(router: Router) -> Iterator[Path]:
     extra = _extra_routes(router)
     attached = {
         values.cidr(f"{address}/{bits}")
-        for leg_ in all_ports(router)
-        for address, bits in leg_.addresses
+        for router_port in all_ports(router)
+        for address, bits in router_port.addresses
     }
     for destination in attached & extra.keys():
         network = ip_network(destination)
         if network.prefixlen < network.max_prefixlen:
-            ways = extra.pop(destination)
+            next_hops = extra.pop(destination)
             for half in map(str, network.subnets()):
                 halves = [
-                    msgspec.structs.replace(way, destination=half, on_link=True) for way in ways
+                    msgspec.structs.replace(hop, destination=half, on_link=True) for hop in next_hops
                 ]
                 extra.setdefault(half, halves)
-    for ways in extra.values():
-        yield from ways
+    for next_hops in extra.values():
+        yield from next_hops
     if router.gateway:
         hop_by_version = {
             values.version(text): values.address(text) for text in router.gateway_addresses[::-1]

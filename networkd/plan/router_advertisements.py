@@ -18,9 +18,9 @@ MTU_MIN = 1280  # Minimum IPv6 MTU (RFC 8200 section 5). dnsmasq rejects lower v
 MODES = {"slaac": "ra-only", "dhcpv6-stateless": "ra-stateless", "dhcpv6-stateful": "static"}
 
 
-def _is_gateway(leg: RouterPort, subnet: Subnet) -> bool:
+def _is_gateway(router_port: RouterPort, subnet: Subnet) -> bool:
     """Return True if a router port has the subnet's gateway address."""
-    addresses = {values.address(address) for address, _ in leg.addresses}
+    addresses = {values.address(address) for address, _ in router_port.addresses}
     return bool(subnet.gateway) and values.address(subnet.gateway) in addresses
 
 
@@ -31,8 +31,8 @@ def service(router: Router, networks: dict[str, Network], space: str) -> Service
         ValueError: An ID or address is invalid.
     """
     lines: list[str] = []
-    for leg in router.ports:
-        network = networks.get(leg.network_id)
+    for router_port in router.ports:
+        network = networks.get(router_port.network_id)
         if network is None:
             continue
         ranges = [
@@ -41,16 +41,16 @@ def service(router: Router, networks: dict[str, Network], space: str) -> Service
                 f"{max(parsed.prefixlen, 64)},1800s"
             )
             for subnet in network.subnets
-            if subnet.ipv6_ra_mode in MODES and _is_gateway(leg, subnet)
+            if subnet.ipv6_ra_mode in MODES and _is_gateway(router_port, subnet)
             for parsed in [ip_network(subnet.cidr)]
             if parsed.version == 6
         ]
         if ranges:
-            device = names.namespace_veth(leg.port_id)
+            device = names.namespace_veth(router_port.port_id)
             servers = [
                 f"[{values.address(server)}]"
                 for subnet in network.subnets
-                if subnet.ipv6_ra_mode in MODES and _is_gateway(leg, subnet)
+                if subnet.ipv6_ra_mode in MODES and _is_gateway(router_port, subnet)
                 for server in subnet.nameservers
             ]
             if servers:  # RFC 8106. DHCP clients also get the name servers through DHCP.

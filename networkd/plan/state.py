@@ -60,14 +60,14 @@ class Draft:
         self.translations: dict[str, Router] = {}
         self.holders: dict[str, frozenset[tuple[str, str]]] = {}
 
-    def add(self, make: Callable[[Item], None], resource: Item, before: Item | None) -> None:
+    def add(self, plan_resource: Callable[[Item], None], resource: Item, before: Item | None) -> None:
         """Plan a network or router, falling back to `before` if the new one is invalid."""
         try:
-            make(resource)
+            plan_resource(resource)
         except INVALID_INPUT_ERRORS as error:
             self.faults[resource.id] = str(error)
             if before is not None and before != resource:
-                self.add(make, before, None)
+                self.add(plan_resource, before, None)
 
     def valid_parts(
         self, parts: Iterable[Part], check: Callable[[Part], object], owner: str = ""
@@ -89,7 +89,7 @@ class Draft:
         net = msgspec.structs.replace(desired, subnets=subnets)
         links = [network.bridge(net)]
         tunnel = network.tunnel(net, self.host_config)
-        outlet = network.uplink(net, self.host_config)
+        uplink = network.uplink(net, self.host_config)
         space = network.service_namespace(net, self.host_config)
         service = None
         if space is not None and dhcp.served_subnets(net):
@@ -97,11 +97,11 @@ class Draft:
         if tunnel is not None:
             links.append(tunnel[0])
             self.floods[tunnel[0].name] = tunnel[1]
-        if outlet is not None:
-            near, far, addresses = outlet
-            links.append(near)
-            self.machine_links[far.name] = far
-            self.machine_addresses[far.name] = addresses
+        if uplink is not None:
+            bridge_end, machine_end, addresses = uplink
+            links.append(bridge_end)
+            self.machine_links[machine_end.name] = machine_end
+            self.machine_addresses[machine_end.name] = addresses
         self.networks[net.id] = net
         self.links |= {link.name: link for link in links}
         if space is not None:
@@ -155,28 +155,28 @@ class Draft:
         self.spaces[space.name] = space
         if service is not None:
             self.services[service.id] = service
-        for leg in router.all_ports(valid_router):
-            if leg.network_id in self.networks:
-                self.router_ports[leg.port_id] = (valid_router.project_id, leg.network_id)
-        for leg in valid_router.ports:
-            device = names.namespace_veth(leg.port_id)
+        for port_ref in router.all_ports(valid_router):
+            if port_ref.network_id in self.networks:
+                self.router_ports[port_ref.port_id] = (valid_router.project_id, port_ref.network_id)
+        for port_ref in valid_router.ports:
+            device = names.namespace_veth(port_ref.port_id)
             if valid_router.up and device in space.links:
-                self.listeners[leg.port_id] = Listener(space.name, device, leg.network_id)
+                self.listeners[port_ref.port_id] = Listener(space.name, device, port_ref.network_id)
         self.routers[valid_router.id] = space.name
         self.translations[space.name] = valid_router
         self.holders[space.name] = frozenset(
             (address.address, port.id)
-            for leg in valid_router.ports
-            if leg.network_id in self.networks
-            for port in self.networks[leg.network_id].ports
+            for port_ref in valid_router.ports
+            if port_ref.network_id in self.networks
+            for port in self.networks[port_ref.network_id].ports
             for address in port.addresses
         )
         if valid_router.up:
             attached = [
-                leg for leg in router.all_ports(valid_router) if leg.network_id in self.networks
+                port_ref for port_ref in router.all_ports(valid_router) if port_ref.network_id in self.networks
             ]
             self.ports |= {
-                leg.port_id: (space.name, names.namespace_veth(leg.port_id)) for leg in attached
+                port_ref.port_id: (space.name, names.namespace_veth(port_ref.port_id)) for port_ref in attached
             }
 
     def numbers(self) -> dict[str, int]:
@@ -187,7 +187,7 @@ class Draft:
         """Return the nftables tables of the host's namespace, or raise ValueError."""
         numbers = self.numbers()
         zones = names.assign_numbers(names.bridge(network_id) for network_id in self.networks)
-        guarded = {key: port for key, port in self.guests.items() if port.port_security}
+        secured_ports = {key: port for key, port in self.guests.items() if port.port_security}
         members = {
             values.identifier(key): valid_cidrs(addresses)
             for key, addresses in self.state.members.items()
@@ -200,21 +200,21 @@ class Draft:
         nodes = {device.local for device in self.links.values() if device.local}.union(
             *self.floods.values()
         )
-        widths = {name: link.mtu for name, link in self.links.items() if link.kind == VXLAN}
-        exits = defaultdict(list)
+        mtus = {name: link.mtu for name, link in self.links.items() if link.kind == VXLAN}
+        non_guest_links = defaultdict(list)
         for link in self.links.values():
             if link.kind != TAP:
-                exits[link.master].append(link.name)
+                non_guest_links[link.master].append(link.name)
         return (
             port_security.table(
                 self.guests,
                 numbers,
                 served,
-                port_security.Tunnels(frozenset(nodes), self.host_config.tunnel_port, widths),
+                port_security.Tunnels(frozenset(nodes), self.host_config.tunnel_port, mtus),
                 self.router_ports,
-                exits,
+                non_guest_links,
             ),
-            groups.table(guarded, numbers, self.valid_groups(members), members, zones),
+            groups.table(secured_ports, numbers, self.valid_groups(members), members, zones),
             conntrack_limits.table(
                 self.guests,
                 numbers,
@@ -262,41 +262,41 @@ def plan(
 
     `before` holds the networks and routers of the previous plan (`Plan.resources`).
     """
-    draft = Draft(state, host_config)
+    builder = Draft(state, host_config)
     for net in sorted(state.networks, key=lambda network: network.id):
-        was = before.get(net.id)
-        draft.add(draft.add_network, net, was if isinstance(was, Network) else None)
+        previous = before.get(net.id)
+        builder.add(builder.add_network, net, previous if isinstance(previous, Network) else None)
     for desired_router in sorted(state.routers, key=lambda candidate: candidate.id):
-        was = before.get(desired_router.id)
-        draft.add(draft.add_router, desired_router, was if isinstance(was, Router) else None)
+        previous = before.get(desired_router.id)
+        builder.add(builder.add_router, desired_router, previous if isinstance(previous, Router) else None)
     host = Namespace(
-        draft.host,
-        links=draft.links,
-        floods=draft.floods,
+        builder.host,
+        links=builder.links,
+        floods=builder.floods,
         settings=network.HOST_SETTINGS | conntrack_limits.SETTINGS,
-        tables=draft.tables(),
+        tables=builder.tables(),
     )
-    nat = host_firewall.masqueraded_networks(host_config, draft.machine_addresses.values())
+    nat = host_firewall.masqueraded_networks(host_config, builder.machine_addresses.values())
     machine = Namespace(
         MACHINE,
-        links=draft.machine_links,
-        addresses=draft.machine_addresses,
+        links=builder.machine_links,
+        addresses=builder.machine_addresses,
         settings=host_firewall.SETTINGS if nat else {},
-        tables=(host_firewall.table(host_config, draft.links, draft.floods, nat),),
+        tables=(host_firewall.table(host_config, builder.links, builder.floods, nat),),
     )
     return Plan(
         state.version,
-        draft.host,
-        {draft.host: host, MACHINE: machine, **draft.spaces},
-        draft.services,
-        draft.listeners,
-        draft.ports,
-        draft.routers,
-        draft.translations,
-        draft.holders,
+        builder.host,
+        {builder.host: host, MACHINE: machine, **builder.spaces},
+        builder.services,
+        builder.listeners,
+        builder.ports,
+        builder.routers,
+        builder.translations,
+        builder.holders,
         nat,
-        draft.networks
-        | {planned_router.id: planned_router for planned_router in draft.translations.values()},
-        draft.numbers(),
-        draft.faults,
+        builder.networks
+        | {planned_router.id: planned_router for planned_router in builder.translations.values()},
+        builder.numbers(),
+        builder.faults,
     )

@@ -76,15 +76,15 @@ def length(value: str) -> int:
 
 def collapsed(values: Iterable[str], ip_version: int) -> list[str]:
     """Return the networks of one IP version, merged and sorted as nft sets require."""
-    four: list[IPv4Network] = []
-    six: list[IPv6Network] = []
+    ipv4: list[IPv4Network] = []
+    ipv6: list[IPv6Network] = []
     for value in values:
         network = ip_network(value, strict=False)
         if isinstance(network, IPv4Network):
-            four.append(network)
+            ipv4.append(network)
         else:
-            six.append(network)
-    merged = collapse_addresses(four) if ip_version == 4 else collapse_addresses(six)
+            ipv6.append(network)
+    merged = collapse_addresses(ipv4) if ip_version == 4 else collapse_addresses(ipv6)
     return [str(network) for network in merged]
 
 

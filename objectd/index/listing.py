@@ -109,9 +109,9 @@ def _plain(
     """Yield every matching name in order. An empty value signals a pause."""
     base = rows.REGISTER_TABLE + call.range_id
     flag_mask = call.visible_flags
-    dead = call.dead
+    include_tombstones = call.dead
     for name, value in _ordered(index, base, low, high, reverse=call.reverse):
-        if dead or value[16] & flag_mask:
+        if include_tombstones or value[16] & flag_mask:
             yield name, value, b""
             continue
         skips_max -= 1
@@ -144,13 +144,13 @@ def _names(
             if cut < 0:
                 yield name, value, b""
                 continue
-            common = name[: cut + len(delimiter)]
-            if call.reverse or common != call.marker:
-                yield common, value, name
+            common_prefix = name[: cut + len(delimiter)]
+            if call.reverse or common_prefix != call.marker:
+                yield common_prefix, value, name
             if call.reverse:
-                high = common
+                high = common_prefix
             else:
-                low = _after_prefix(common)
+                low = _after_prefix(common_prefix)
             jumped = True
             break
         if not jumped:

@@ -196,17 +196,17 @@ def _failure(error: lmdb.Error) -> Corrupt | OSError:
     return OSError(errno.EIO, str(error))
 
 
-def copy_trusted(path: Path, to: Path) -> bool:
+def copy_trusted(path: Path, destination: Path) -> bool:
     """Copy an index that no process has open. Return False if it is not trustworthy."""
     if not _trusted(path):
         return False
-    make_directory(to)
+    make_directory(destination)
     env = lmdb.open(str(path), readonly=True, lock=False, max_dbs=0)
     try:
-        env.copy(str(to), compact=False)
+        env.copy(str(destination), compact=False)
     finally:
         env.close()
-    _mark_clean(to)
+    _mark_clean(destination)
     return True
 
 
@@ -221,8 +221,8 @@ def _trusted(path: Path) -> bool:
     try:
         written = (path / CLEAN).read_bytes()
         if written == _mark(CLEAN.encode()):
-            left = path / LAST_STATE  # Earlier releases did not write this file.
-            return not left.exists() or left.read_bytes() == _last_commit(path)
+            state_path = path / LAST_STATE  # Earlier releases did not write this file.
+            return not state_path.exists() or state_path.read_bytes() == _last_commit(path)
         memory = memory_id(path)
         if not memory or written != _mark(memory):
             return False
@@ -249,8 +249,8 @@ def _is_untouched(path: Path) -> bool:
         OSError: A file cannot be read.
         ValueError: The record is malformed.
     """
-    status, left = (path / DATA).stat(), (path / LAST_STATE).read_bytes()
-    return status.st_ino == int(left[:16], 16) and status.st_ctime_ns <= int(left[16:], 16)
+    status, recorded = (path / DATA).stat(), (path / LAST_STATE).read_bytes()
+    return status.st_ino == int(recorded[:16], 16) and status.st_ctime_ns <= int(recorded[16:], 16)
 
 
 def _last_commit(path: Path) -> bytes:
@@ -265,6 +265,6 @@ def _mark(text: bytes) -> bytes:
 
     An index with a different format or version is therefore rebuilt.
     """
-    generation = lmdb.version()[:2]
-    suffix = b"" if generation == FIRST_GENERATION else b" %d.%d" % generation
+    version = lmdb.version()[:2]
+    suffix = b"" if version == FIRST_GENERATION else b" %d.%d" % version
     return b"%s %d%s" % (text, FORMAT, suffix)

@@ -44,14 +44,14 @@ async def rows_of(device: Device, segment: int) -> AsyncGenerator[IndexedRecord,
     for table in (rows.BLOB_TABLE, rows.REGISTER_TABLE):
         start, end = table, rows.after_table(table)
         while True:
-            step = list(itertools.islice(device.index.scan(start, end), INDEX_ROWS))
-            for key, value in step:
+            batch = list(itertools.islice(device.index.scan(start, end), INDEX_ROWS))
+            for key, value in batch:
                 record = _indexed_record(key, value)
                 if record.position.segment == segment:
                     yield record
-            if len(step) < INDEX_ROWS:
+            if len(batch) < INDEX_ROWS:
                 break
-            start = step[-1][0] + b"\0"
+            start = batch[-1][0] + b"\0"
             await asyncio.sleep(0)
 
 

@@ -33,17 +33,17 @@ def repair_prefix(data: bytes, total: int | None = None) -> tuple[RecordHeader, 
     if len(data) < HEADER_BYTES:
         return None
     stored_header = data[:HEADER_BYTES]
-    for first in (stored_header, *flipped(stored_header), *records.of_every_kind(stored_header)):
+    for raw_header in (stored_header, *flipped(stored_header), *records.of_every_kind(stored_header)):
         try:
-            header = records.decode_header(first)
+            header = records.decode_header(raw_header)
         except Corrupt:
             continue
         end = HEADER_BYTES + header.key_bytes + header.head_bytes
         if end > len(data) or (total is not None and header.total != total):
             continue
-        rest = data[HEADER_BYTES:end]
-        if records.checksum_of(first, rest) == header.checksum:
-            return header, first + rest
+        key_and_head = data[HEADER_BYTES:end]
+        if records.checksum_of(raw_header, key_and_head) == header.checksum:
+            return header, raw_header + key_and_head
     try:
         header = records.decode_header(data)
     except Corrupt:
@@ -51,10 +51,10 @@ def repair_prefix(data: bytes, total: int | None = None) -> tuple[RecordHeader, 
     end = HEADER_BYTES + header.key_bytes + header.head_bytes
     if end > min(len(data), TRIED_BYTES_MAX):
         return None
-    first = data[:HEADER_BYTES]
-    for rest in flipped(data[HEADER_BYTES:end]):
-        if records.checksum_of(first, rest) == header.checksum:
-            return header, first + rest
+    raw_header = data[:HEADER_BYTES]
+    for key_and_head in flipped(data[HEADER_BYTES:end]):
+        if records.checksum_of(raw_header, key_and_head) == header.checksum:
+            return header, raw_header + key_and_head
     return None
 
 

@@ -48,8 +48,8 @@ def read_hint(data: bytes | None, number: int, segment_bytes: int) -> Iterator[H
     """Return the records in a hint, or None if it is unusable for this segment."""
     if data is None or len(data) < _HEADER.size + SUM_BYTES:
         return None
-    magic, version, told_bytes, count = _HEADER.unpack_from(data)
-    if magic != MAGIC or version != VERSION or told_bytes != segment_bytes:
+    magic, version, recorded_bytes, count = _HEADER.unpack_from(data)
+    if magic != MAGIC or version != VERSION or recorded_bytes != segment_bytes:
         return None
     if xxhash.xxh3_128_digest(memoryview(data)[:-SUM_BYTES]) != data[-SUM_BYTES:]:
         return None
@@ -59,7 +59,7 @@ def read_hint(data: bytes | None, number: int, segment_bytes: int) -> Iterator[H
 def _entries(data: bytes, number: int, count: int) -> Iterator[Hinted]:
     at = _HEADER.size
     for _ in range(count):
-        offset, prefix_bytes, front_bytes = _ENTRY.unpack_from(data, at)
+        offset, prefix_bytes, body_prefix_bytes = _ENTRY.unpack_from(data, at)
         at += _ENTRY.size
         prefix = data[at : at + prefix_bytes]
         at += prefix_bytes
@@ -67,11 +67,11 @@ def _entries(data: bytes, number: int, count: int) -> Iterator[Hinted]:
         key_end = HEADER_BYTES + header.key_bytes
         position = LogPosition(number, offset, header.total)
         scanned = Scanned(position, header, prefix[HEADER_BYTES:key_end], prefix[key_end:])
-        if front_bytes == IN_LOG:
+        if body_prefix_bytes == IN_LOG:
             yield scanned, None
             continue
-        yield scanned, data[at : at + front_bytes]
-        at += front_bytes
+        yield scanned, data[at : at + body_prefix_bytes]
+        at += body_prefix_bytes
 
 
 class HintWriter:
@@ -100,21 +100,21 @@ class HintWriter:
             Corrupt: The segment is damaged.
             OSError: The disk has failed.
         """
-        passed = 0
+        covered_bytes = 0
         for scanned in itertools.islice(self._scan, BATCH_RECORDS):
             position, header = scanned.position, scanned.header
             if not scanned.intact:
                 raise Corrupt("DamagedLog", "the segment is damaged and will be scanned directly")
             prefix_bytes = position.length - header.body_bytes
             prefix = self._log.read_record(position._replace(length=prefix_bytes))
-            front = self._body_prefix(scanned)
-            front_bytes = IN_LOG if front is None else len(front)
-            entry = (_ENTRY.pack(position.offset, prefix_bytes, front_bytes), prefix, front or b"")
+            body_prefix = self._body_prefix(scanned)
+            body_prefix_bytes = IN_LOG if body_prefix is None else len(body_prefix)
+            entry = (_ENTRY.pack(position.offset, prefix_bytes, body_prefix_bytes), prefix, body_prefix or b"")
             self._parts.extend(entry)
             self._count += 1
             self.size += sum(map(len, entry))
-            passed += position.length
-        return passed
+            covered_bytes += position.length
+        return covered_bytes
 
     def _body_prefix(self, scanned: Scanned) -> bytes | None:
         """Return the prefix of a register's body that the index stores.
@@ -130,8 +130,8 @@ class HintWriter:
         body = raw[len(raw) - scanned.header.body_bytes :]
         if not records.body_matches(scanned.header, scanned.head, body):
             return None
-        front = body[: head.summary_bytes + head.meta_bytes]
-        return front or None  # An empty prefix would denote a lost body.
+        body_prefix = body[: head.summary_bytes + head.meta_bytes]
+        return body_prefix or None  # An empty prefix would denote a lost body.
 
     def finish(self) -> bytes:
         """Return the contents of the hint file."""

@@ -71,7 +71,7 @@ def missing_regions(disk: Disk, sizes: Mapping[int, int]) -> list[LogPosition]:
     except (Corrupt, msgspec.MsgspecError):
         return [LogPosition(0, 0, 0)]
     sealed_since = range(segment_list.active, max(sizes)) if segment_list.active else ()
-    least = dict.fromkeys([*segment_list.segments, *sealed_since], 1)
-    least.update(zip(segment_list.segments, segment_list.sizes, strict=False))
-    size_checks = ((number, sizes.get(number, 0), size) for number, size in sorted(least.items()))
-    return [LogPosition(number, has, size - has) for number, has, size in size_checks if has < size]
+    minimum_sizes = dict.fromkeys([*segment_list.segments, *sealed_since], 1)
+    minimum_sizes.update(zip(segment_list.segments, segment_list.sizes, strict=False))
+    size_checks = ((number, sizes.get(number, 0), size) for number, size in sorted(minimum_sizes.items()))
+    return [LogPosition(number, actual, size - actual) for number, actual, size in size_checks if actual < size]

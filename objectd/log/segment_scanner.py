@@ -167,21 +167,21 @@ class Walk:
                 if len(window) - relative < need:
                     window, window_start, relative = file.read_now(offset, need), offset, 0
                 key, head = records.check_prefix(window[relative : relative + need], header)
-                met = Scanned(LogPosition(self._segment, offset, header.total), header, key, head)
+                scanned = Scanned(LogPosition(self._segment, offset, header.total), header, key, head)
             except Corrupt as error:
                 repaired = self._repaired_record(offset)
                 if repaired is None:
                     offset = self._next_record_offset(offset, error)
                     continue
-                met = repaired
-            header = met.header
+                scanned = repaired
+            header = scanned.header
             if header.kind == records.GROUP:
-                self._mark = met
-                self._learn_key(met)
-            elif self._verify_bodies and header.body_bytes and met.intact:
+                self._mark = scanned
+                self._learn_key(scanned)
+            elif self._verify_bodies and header.body_bytes and scanned.intact:
                 body = file.read_now(offset + header.total - header.body_bytes, header.body_bytes)
-                met = met._replace(intact=records.body_matches(header, met.head, body))
-            yield met
+                scanned = scanned._replace(intact=records.body_matches(header, scanned.head, body))
+            yield scanned
             offset += header.total
             if header.kind != records.GROUP:
                 read_bytes = SCAN_BYTES if header.total < SCAN_BYTES // 4 else SCAN_SPARSE_BYTES
@@ -281,10 +281,10 @@ class Walk:
             return None
         lengths = records.decode_lengths(data[records.mark_bytes(0) : at])
         # If these checks fail, records were lost too, for example to a zeroed sector.
-        is_whole = lengths == (0,) or all(length >= HEADER_BYTES for length in lengths)
+        lengths_valid = lengths == (0,) or all(length >= HEADER_BYTES for length in lengths)
         end = offset + at + sum(lengths)
         is_first = at == HEADER_BYTES or end == self._file.size or self._is_record(end)
-        return offset + at if is_whole and is_first else None
+        return offset + at if lengths_valid and is_first else None
 
     def _after_blob(self, offset: int) -> int | None:
         """Return the offset after a damaged blob, if a record starts exactly there.

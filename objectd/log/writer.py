@@ -116,11 +116,11 @@ class Log:
             return
         self._open_group |= bool(prefix)
         length = len(prefix) + sum(map(len, body))
-        waiting = _Waiting((prefix, *body), length, done, durable)
+        pending = _Waiting((prefix, *body), length, done, durable)
         if self._task is not None:
-            self._waiting.append(waiting)
-        elif not (alone and self._commit_now(waiting)):
-            self._waiting.append(waiting)
+            self._waiting.append(pending)
+        elif not (alone and self._commit_now(pending)):
+            self._waiting.append(pending)
             self._task = asyncio.get_running_loop().create_task(self._commit_groups())
 
     async def _commit_groups(self) -> None:
@@ -148,7 +148,7 @@ class Log:
             group.append(self._waiting.popleft())
         return group
 
-    def _commit_now(self, waiting: _Waiting) -> bool:
+    def _commit_now(self, pending: _Waiting) -> bool:
         """Write a one-record group synchronously if the disk is fast.
 
         Return False if nothing was done.
@@ -158,12 +158,12 @@ class Log:
         if offset >= limits.SEGMENT_BYTES or self._roll:
             return False
         try:
-            if not file.append_now((self._mark([waiting], offset), *waiting.buffers)):
+            if not file.append_now((self._mark([pending], offset), *pending.buffers)):
                 return False
         except OSError as error:
-            self._roll_back_group(file, offset, [waiting], error)
+            self._roll_back_group(file, offset, [pending], error)
             return True
-        self._notify_durable([waiting], offset)
+        self._notify_durable([pending], offset)
         return True
 
     async def _commit(self, group: list[_Waiting]) -> None:
@@ -173,7 +173,7 @@ class Log:
             if offset >= limits.SEGMENT_BYTES or self._roll:
                 await file.seal()  # A sealed segment ends with its last record.
                 file, offset = self._open(self.active + 1), 0
-            parts = [part for waiting in group for part in waiting.buffers]
+            parts = [part for pending in group for part in pending.buffers]
             await file.append_synced([self._mark(group, offset), *parts])
         except OSError as error:
             self._roll_back_group(file, offset, group, error)
@@ -181,21 +181,21 @@ class Log:
         self._notify_durable(group, offset)
 
     def _mark(self, group: list[_Waiting], offset: int) -> bytes:
-        lengths = [waiting.length for waiting in group]
+        lengths = [pending.length for pending in group]
         return records.encode_mark(self._log_key, self.active, offset, lengths)
 
     def _notify_durable(self, group: list[_Waiting], offset: int) -> None:
         """Run the callbacks of a group that is durable at `offset` in the active segment."""
-        answers = [waiting.durable for waiting in group if waiting.durable is not None]
-        for callback in answers:
+        callbacks = [pending.durable for pending in group if pending.durable is not None]
+        for callback in callbacks:
             callback()
-        if answers:
-            self.on_acknowledged(len(answers))
+        if callbacks:
+            self.on_acknowledged(len(callbacks))
         segment = self.active
         offset += records.mark_bytes(len(group))
-        for waiting in group:
-            waiting.done(LogPosition(segment, offset, waiting.length))
-            offset += waiting.length
+        for pending in group:
+            pending.done(LogPosition(segment, offset, pending.length))
+            offset += pending.length
 
     def _roll_back_group(
         self, file: File, offset: int, group: list[_Waiting], error: OSError
@@ -212,8 +212,8 @@ class Log:
                 self.failed = second
         else:
             self.failed = error
-        for waiting in group:
-            waiting.done(error)
+        for pending in group:
+            pending.done(error)
         if self.failed is not None:
             self._fail(self.failed)
 
@@ -409,7 +409,7 @@ class Log:
         """
         end = group_end = offset
         torn: list[int] = []  # Offsets of damage in the most recent group.
-        walk = Walk(
+        scanner = Walk(
             file,
             self.active,
             self._log_key,
@@ -417,13 +417,13 @@ class Log:
             lost=lambda at: torn.append(at.offset),
         )
         try:
-            for met in walk.records(offset):
-                end = met.position.offset + met.position.length
-                if met.header.kind == records.GROUP:
+            for scanned in scanner.records(offset):
+                end = scanned.position.offset + scanned.position.length
+                if scanned.header.kind == records.GROUP:
                     torn.clear()
-                    group_end = end + sum(records.decode_lengths(met.head))
-                elif not met.intact and not met.flipped and not _was_fully_written(file, met):
-                    torn.append(met.position.offset)
+                    group_end = end + sum(records.decode_lengths(scanned.head))
+                elif not scanned.intact and not scanned.flipped and not _was_fully_written(file, scanned):
+                    torn.append(scanned.position.offset)
         except Corrupt as error:
             if error.code != "DamagedLog" or file.size - end > ONE_GROUP_BYTES_MAX:
                 raise
@@ -438,9 +438,9 @@ class Log:
                 to.
         """
         file, sealed = Readable(self._file(segment)), segment != self.active
-        for met in Walk(file, segment, self._log_key, lost=lost, sealed=sealed).records(offset):
-            if met.header.kind != records.GROUP:
-                yield met
+        for scanned in Walk(file, segment, self._log_key, lost=lost, sealed=sealed).records(offset):
+            if scanned.header.kind != records.GROUP:
+                yield scanned
 
     def walk_verified(self, segment: int, offset: int = 0) -> Iterator[Scanned]:
         """Yield records and group marks in order, verifying bodies.
@@ -460,15 +460,15 @@ class Log:
             file.close()
 
 
-def _was_fully_written(file: Readable, met: Scanned) -> bool:
+def _was_fully_written(file: Readable, scanned: Scanned) -> bool:
     """Return True if a corrupt body was fully written and damaged later.
 
     That is the case if one bit is wrong or no part is missing.
     """
-    size = met.header.body_bytes
-    at = met.position.offset + met.position.length - size
+    size = scanned.header.body_bytes
+    at = scanned.position.offset + scanned.position.length - size
     body = file.read_now(at, size)
-    return is_flipped_body(met.header, met.head, body) or not _has_gap(body)
+    return is_flipped_body(scanned.header, scanned.head, body) or not _has_gap(body)
 
 
 def _has_gap(body: bytes) -> bool:

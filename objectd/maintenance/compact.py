@@ -77,16 +77,16 @@ def choose(
 
     Return None if no segment is worth compacting or fits in `room_bytes`.
     """
-    worth = [
+    eligible = [
         candidate
         for candidate in candidates
         if candidate.total_bytes - candidate.live_bytes >= DEAD_BYTES_MIN
         and candidate.live_bytes <= candidate.total_bytes * ratio_max
         and (room_bytes is None or candidate.live_bytes <= max(0, room_bytes))
     ]
-    if not worth:
+    if not eligible:
         return None
-    return min(worth, key=lambda c: (c.live_bytes / max(1, c.total_bytes), c.segment)).segment
+    return min(eligible, key=lambda c: (c.live_bytes / max(1, c.total_bytes), c.segment)).segment
 
 
 def candidates(device: Device) -> list[Candidate]:
@@ -108,8 +108,8 @@ def _stuck(device: Device, number: int) -> bool:
 def candidate_of(device: Device, number: int) -> Candidate:
     """Return the compaction candidate for a segment."""
     carried, until_s = device.carried.get(number, (0, 0.0))
-    state = carried if _now_s() < until_s else 0
-    return Candidate(number, device.log.segment_bytes(number), device.segment_live(number) + state)
+    state_bytes = carried if _now_s() < until_s else 0
+    return Candidate(number, device.log.segment_bytes(number), device.segment_live(number) + state_bytes)
 
 
 async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> int | None:
@@ -151,8 +151,8 @@ def _copy_budget_bytes(device: Device) -> int:
     removed.
     """
     free_bytes = device.disk.free_bytes()
-    little = min(SMALL_BYTES, free_bytes + device.reserved_bytes) // SHARING
-    return max(little, (free_bytes - INDEX_FREE_BYTES_MIN) // SHARING)
+    minimum = min(SMALL_BYTES, free_bytes + device.reserved_bytes) // SHARING
+    return max(minimum, (free_bytes - INDEX_FREE_BYTES_MIN) // SHARING)
 
 
 def _is_low(device: Device) -> bool:

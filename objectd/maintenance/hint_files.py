@@ -42,10 +42,10 @@ async def _write(device: Device, segment: int) -> bool:
     writer = HintWriter(device.log, segment)
     try:
         began_s = loop.time()
-        while passed := await device.env.offload(writer.step):
+        while covered_bytes := await device.env.offload(writer.step):
             if not writer.is_worthwhile:
                 return False
-            await asyncio.sleep(max(passed / RATE_BYTES_S, PAUSE_FACTOR * (loop.time() - began_s)))
+            await asyncio.sleep(max(covered_bytes / RATE_BYTES_S, PAUSE_FACTOR * (loop.time() - began_s)))
             began_s = loop.time()
     except Corrupt as error:
         log.info("%s: no hint for segment %d: %s", device.identity.name, segment, error.message)

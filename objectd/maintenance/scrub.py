@@ -89,12 +89,12 @@ class Scrub:
         position = self._position
         if position.segment or position.offset:
             return  # A round is in progress.
-        passed_s = (self._device.env.wall_us() - position.began_us) / 1e6
-        rest_s = ROUND_INTERVAL_S - passed_s if 0 <= passed_s < ROUND_INTERVAL_S else 0.0
+        elapsed_s = (self._device.env.wall_us() - position.began_us) / 1e6
+        wait_s = ROUND_INTERVAL_S - elapsed_s if 0 <= elapsed_s < ROUND_INTERVAL_S else 0.0
         if not position.began_us:
-            rest_s = ROUND_INTERVAL_S * self._device.env.random()  # Stagger the devices of a node.
+            wait_s = ROUND_INTERVAL_S * self._device.env.random()  # Stagger the devices of a node.
         try:
-            async with asyncio.timeout(max(1.0, rest_s)):
+            async with asyncio.timeout(max(1.0, wait_s)):
                 await self._start_requested.wait()
         except TimeoutError:
             pass
@@ -128,12 +128,12 @@ class Scrub:
         device = self._device
         start, end = rows.FIRST_KEY, rows.LAST_KEY
         try:
-            while step := list(itertools.islice(device.index.scan(start, end), INDEX_ROWS)):
-                for _, value in step:
+            while batch := list(itertools.islice(device.index.scan(start, end), INDEX_ROWS)):
+                for _, value in batch:
                     if value:
                         rows.without_sum(value)
-                start = step[-1][0] + b"\0"
-                await self._pace(sum(len(value) for _, value in step))
+                start = batch[-1][0] + b"\0"
+                await self._pace(sum(len(value) for _, value in batch))
         except Corrupt as error:
             device.damage.detected_count += 1
             device.index_is_bad(error)
@@ -155,10 +155,10 @@ class Scrub:
             except OSError as error:
                 self._raise_if_disk_failed(error)
             device.damage.broken_segments.add(segment)
-            behind = await self._beyond(segment, position.offset)
-            if behind is None:
+            resume_offset = await self._beyond(segment, position.offset)
+            if resume_offset is None:
                 return
-            position.offset = behind
+            position.offset = resume_offset
 
     async def _walk(self, scan: Iterator[Scanned]) -> None:
         """Verify the records of a scan. Raise Corrupt or OSError if the scan cannot continue."""
@@ -166,13 +166,13 @@ class Scrub:
         while True:
             batch, error = await device.env.offload(lambda: _next_batch(scan))
             size = 0
-            for met in batch:
-                if met.position.offset != position.offset:
-                    await self._between(met.position.segment, position.offset, met.position.offset)
-                if not met.intact:
-                    device.damage.record(met)
-                size += met.position.length
-                position.offset = met.position.offset + met.position.length
+            for scanned in batch:
+                if scanned.position.offset != position.offset:
+                    await self._between(scanned.position.segment, position.offset, scanned.position.offset)
+                if not scanned.intact:
+                    device.damage.record(scanned)
+                size += scanned.position.length
+                position.offset = scanned.position.offset + scanned.position.length
             await self._pace(size)
             if error is not None:
                 raise error
@@ -191,12 +191,12 @@ class Scrub:
 
         Bad indexed records before it are marked as damaged.
         """
-        behind = [
+        following = [
             candidate
             async for candidate in rows_of(self._device, segment)
             if candidate.position.offset >= start
         ]
-        for indexed in sorted(behind):
+        for indexed in sorted(following):
             if await self._verify(indexed) and indexed.position.offset > start:
                 return indexed.position.offset
         return None
@@ -240,8 +240,8 @@ class Scrub:
         """Return the fraction of the log that this round has covered, from 0 to 1."""
         log_, position = self._device.log, self._position
         sizes = {number: log_.segment_bytes(number) for number in log_.segments}
-        behind = sum(size for number, size in sizes.items() if number < position.segment)
-        return min(1.0, (behind + position.offset) / max(1, sum(sizes.values())))
+        finished_bytes = sum(size for number, size in sizes.items() if number < position.segment)
+        return min(1.0, (finished_bytes + position.offset) / max(1, sum(sizes.values())))
 
     async def _save(self) -> None:
         data = msgspec.json.encode(self._position)
@@ -266,9 +266,9 @@ def _next_batch(scan: Iterator[Scanned]) -> tuple[list[Scanned], Exception | Non
     batch: list[Scanned] = []
     size = 0
     try:
-        for met in itertools.islice(scan, BATCH_RECORDS):
-            batch.append(met)
-            size += met.position.length
+        for scanned in itertools.islice(scan, BATCH_RECORDS):
+            batch.append(scanned)
+            size += scanned.position.length
             if size > BATCH_BYTES:
                 break
     except (Corrupt, OSError) as error:

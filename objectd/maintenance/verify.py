@@ -120,10 +120,10 @@ def _statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Prob
             actual.stored_count,
         ):
             yield "count", f"statistics of range {range_id.hex()} do not match the counted values"
-        where = rows.range_tally_key(device.partition_of(range_id))
-        tally = ranges[where]
+        tally_key = rows.range_tally_key(device.partition_of(range_id))
+        tally = ranges[tally_key]
         digest = rows.fold(tally.digest, rows.range_digest(range_id, recorded))
-        ranges[where] = PartitionDigest(
+        ranges[tally_key] = PartitionDigest(
             tally.members + (not recorded.empty), tally.size + recorded.stored_count, digest
         )
     yield from _tallies(device, rows.RANGE_TALLY_TABLE, ranges)
@@ -138,10 +138,10 @@ def _blobs(device: Device, live_bytes: dict[int, int], *, deep: bool) -> Iterato
         total += 1
         live_bytes[row.position.segment] += row.position.length
         if not row.bad:
-            where = rows.piece_tally_key(row.policy, int.from_bytes(key[1:5], "big"), piece[-1])
-            tally = counted[where]
+            tally_key = rows.piece_tally_key(row.policy, int.from_bytes(key[1:5], "big"), piece[-1])
+            tally = counted[tally_key]
             digest = rows.fold(tally.digest, rows.piece_digest(piece[:-1]))
-            counted[where] = PartitionDigest(tally.members + 1, tally.size + row.body_bytes, digest)
+            counted[tally_key] = PartitionDigest(tally.members + 1, tally.size + row.body_bytes, digest)
         problem = _blob_problem(device, piece, row, deep=deep)
         if problem:
             yield "bad", f"piece {piece[-1]} of blob {piece[:-1].hex()}: {problem}"

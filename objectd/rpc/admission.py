@@ -29,8 +29,8 @@ def reserve_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> i
     A record that one replica accepted just before the others filled up must not block reads of that
     name.
     """
-    is_less = old is not None and (message.size < old.size or size < old.total_body_bytes)
-    if message.settles or is_less or (old is not None and size <= CHANGED_RECORD_BYTES):
+    shrinks = old is not None and (message.size < old.size or size < old.total_body_bytes)
+    if message.settles or shrinks or (old is not None and size <= CHANGED_RECORD_BYTES):
         return CHANGE_RESERVE_BYTES
     return FULL_RESERVE_BYTES if size > SMALL_RECORD_BYTES else FULL_RESERVE_BYTES // 2
 

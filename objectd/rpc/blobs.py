@@ -82,13 +82,13 @@ class BlobCalls:
         device: Device,
         connection: ServerConnection,
         call: Frame,
-        work: Coroutine[Any, Any, None],
+        handler: Coroutine[Any, Any, None],
     ) -> None:
         """Handle a call in the background, and fail it if the index is damaged."""
 
         async def run_call() -> None:
             try:
-                await work
+                await handler
             except Corrupt as error:
                 if error.code != BAD_ROW:
                     raise

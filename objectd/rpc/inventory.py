@@ -111,8 +111,8 @@ def _bounds(
     prefix = table if partition is None else table + partition.to_bytes(4, "big")
     start = prefix
     if after:
-        of = device.partition_of(after[: wire.RANGE_BYTES])
-        start = max(start, table + of.to_bytes(4, "big") + after + b"\0")
+        after_partition = device.partition_of(after[: wire.RANGE_BYTES])
+        start = max(start, table + after_partition.to_bytes(4, "big") + after + b"\0")
     end = rows.after_table(table) if partition is None else prefix + _BEYOND_IDS
     return start, end
 

@@ -59,6 +59,6 @@ def reply_verified(
         device.damage.register(message.range_id, message.name, row)
         connection.reply(call, wire.CORRUPT)
         return
-    front = row.summary_bytes + row.meta_bytes
-    body = data if want == wire.WANT_ALL else data[:front]
+    prefix_bytes = row.summary_bytes + row.meta_bytes
+    body = data if want == wire.WANT_ALL else data[:prefix_bytes]
     connection.reply(call, wire.OK, encode_replica_state(row, fence), body)

@@ -263,9 +263,9 @@ class RegisterCalls:
         if blocking is not None:
             connection.reply(call, wire.REFUSED, wire.encode(wire.Rejection(blocking)))
             return
-        late = device.generation.rejection_status(message)
-        if late is not None:
-            connection.reply(call, late, wire.encode(wire.Rejection(message.ballot)))
+        rejection = device.generation.rejection_status(message)
+        if rejection is not None:
+            connection.reply(call, rejection, wire.encode(wire.Rejection(message.ballot)))
             return
         size = len(call.body)
         is_live = bool(message.flags & wire.LIVE)

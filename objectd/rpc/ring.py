@@ -160,8 +160,8 @@ class RingCalls:
                 return
             devices = list(self._devices.items())
             followed = await asyncio.gather(*(self._follow(device, epoch) for _, device in devices))
-            for (number, _), good in zip(devices, followed, strict=True):
-                if not good:
+            for (number, _), adopted in zip(devices, followed, strict=True):
+                if not adopted:
                     self._devices.pop(number, None)
             self.placement.install(epoch)
             self._start_drain()
@@ -277,9 +277,9 @@ def _is_missed(device: Device, epoch: Epoch) -> bool:
     """
     if device.state.epoch or device.log.synced != (0, 0):
         return False
-    coming = set(joined(epoch, device.identity.device, 0)) if epoch.joint else set()
+    joining = set(joined(epoch, device.identity.device, 0)) if epoch.joint else set()
     return any(
-        since > 1 and partition not in coming and is_member(epoch, device, partition)
+        since > 1 and partition not in joining and is_member(epoch, device, partition)
         for partition, since in enumerate(epoch.since)
     )
 

@@ -158,8 +158,8 @@ class ObjectServer:
     def _status_of(self, device: Device) -> wire.DeviceStatus:
         return msgspec.structs.replace(device.status(), client_calls=self.client_calls)
 
-    def _spawn(self, work) -> None:  # type: ignore[no-untyped-def]  # noqa: ANN001
-        task = asyncio.get_running_loop().create_task(work)
+    def _spawn(self, coroutine) -> None:  # type: ignore[no-untyped-def]  # noqa: ANN001
+        task = asyncio.get_running_loop().create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

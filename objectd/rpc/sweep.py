@@ -74,17 +74,17 @@ class SweepCalls:
             connection.reply(call, wire.ABSENT)
             return
         walk = generation.replaced if message.replaced else generation.current
-        looked = size = 0
+        scanned_count = size = 0
         last, references = b"", list[ReferenceRow]()
         for reference in itertools.islice(walk(message.after), SCANNED_MAX):
-            looked += 1
+            scanned_count += 1
             last = reference.key
             if reference.row is not None:
                 references.append(reference)
                 size += reference.row.meta_bytes
                 if size > PAGE_BYTES:
                     break
-        more = looked == SCANNED_MAX or size > PAGE_BYTES
+        more = scanned_count == SCANNED_MAX or size > PAGE_BYTES
         self._spawn(_send_references(device, connection, call, references, last if more else b""))
 
     @staticmethod
@@ -111,7 +111,7 @@ async def _send_references(
     """
     await connection.writable()
     message = maintenance_wire.decode_references_call(call.head)
-    naming_rows: list[maintenance_wire.ReferencingRecord] = []
+    referencing: list[maintenance_wire.ReferencingRecord] = []
     for reference in references:
         try:
             meta = await _meta_of(device, reference, replaced=message.replaced)
@@ -122,12 +122,12 @@ async def _send_references(
             connection.reply(call, wire.CORRUPT)
             return
         if meta:
-            naming_rows.append(_row(reference, meta, replaced=message.replaced))
+            referencing.append(_row(reference, meta, replaced=message.replaced))
     if not _can_serve(device, message):
         connection.reply(call, wire.ABSENT)
         return
     connection.reply(
-        call, wire.OK, b"", wire.encode(maintenance_wire.ReferencesPage(naming_rows, after))
+        call, wire.OK, b"", wire.encode(maintenance_wire.ReferencesPage(referencing, after))
     )
 
 
@@ -165,12 +165,12 @@ async def _meta_of(device: Device, reference: ReferenceRow, *, replaced: bool) -
             return await _meta(device, row)
         except (OSError, Corrupt):
             value = device.index.get(rows.REGISTER_TABLE + reference.key)
-            now = None if replaced or value is None else rows.unpack_register(value)
-            if replaced or now == row:
+            current = None if replaced or value is None else rows.unpack_register(value)
+            if replaced or current == row:
                 raise
-            if now is None or now.ballot != row.ballot:
+            if current is None or current.ballot != row.ballot:
                 return b""
-            row = now  # Compaction moved the record meanwhile.
+            row = current  # Compaction moved the record meanwhile.
 
 
 async def _meta(device: Device, row: RegisterRow) -> bytes:

@@ -65,19 +65,19 @@ class Parse(Protocol):
         ...
 
 
-def any_of(answers: Iterable[bool | None]) -> bool | None:
+def any_of(results: Iterable[bool | None]) -> bool | None:
     """Return the three-valued OR of the results, where None means unknown."""
-    unclear = False
-    for result in answers:
+    has_unknown = False
+    for result in results:
         if result:
             return True
-        unclear = unclear or result is None
-    return None if unclear else False
+        has_unknown = has_unknown or result is None
+    return None if has_unknown else False
 
 
-def all_of(answers: Iterable[bool | None]) -> bool | None:
+def all_of(results: Iterable[bool | None]) -> bool | None:
     """Return the three-valued AND of the results, where None means unknown."""
-    return opposite(any_of(opposite(result) for result in answers))
+    return opposite(any_of(opposite(result) for result in results))
 
 
 def opposite(result: bool | None) -> bool | None:  # noqa: FBT001 - the only argument
@@ -239,7 +239,7 @@ def _operators() -> dict[str, Operator]:
         "IpAddress": Operator(_plain(_network), _within),
         "NotIpAddress": Operator(_plain(_network), _within, negated=True),
     }
-    texts: dict[str, tuple[Parse, Compare]] = {
+    negatable: dict[str, tuple[Parse, Compare]] = {
         "String{}Equals": (_text, _same),
         "String{}EqualsIgnoreCase": (_text_any_case, _same_any_case),
         "String{}Like": (_pattern, _like),
@@ -248,16 +248,16 @@ def _operators() -> dict[str, Operator]:
         "Numeric{}Equals": (_plain(_number), _by(_number, operator.eq)),
         "Date{}Equals": (_plain(_timestamp), _by(_timestamp, operator.eq)),
     }
-    for name, (parse, compare) in texts.items():
+    for name, (parse, compare) in negatable.items():
         table[name.format("")] = Operator(parse, compare)
         table[name.format("Not")] = Operator(parse, compare, negated=True)
-    orders = {
+    orderings = {
         "LessThan": operator.lt,
         "LessThanEquals": operator.le,
         "GreaterThan": operator.gt,
         "GreaterThanEquals": operator.ge,
     }
-    for name, order in orders.items():
+    for name, order in orderings.items():
         table["Numeric" + name] = Operator(_plain(_number), _by(_number, order))
         table["Date" + name] = Operator(_plain(_timestamp), _by(_timestamp, order))
     return table
@@ -301,9 +301,9 @@ class Condition(NamedTuple):
         """Evaluate the condition for one of the request's values."""
         if text == UNKNOWN or len(text) > TEXT_CHARS_MAX:
             return None
-        chosen = OPERATORS[self.operator]
-        matched = any_of(chosen.compare(value, text, context) for value in self.values)
-        return opposite(matched) if chosen.negated else matched
+        definition = OPERATORS[self.operator]
+        matched = any_of(definition.compare(value, text, context) for value in self.values)
+        return opposite(matched) if definition.negated else matched
 
 
 def condition(name: str, key: str, values: Sequence[str], *, variables: bool) -> Condition:

@@ -101,7 +101,7 @@ class _Finding(NamedTuple):
 
 
 def decide(
-    question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None = None
+    request: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None = None
 ) -> AccessDecision:
     """Decide a request from the attributes of the bucket and the object.
 
@@ -110,30 +110,30 @@ def decide(
     An upload with an ACL needs two decisions: `s3:PutObject` with the replaced object, and
     `s3:PutObjectAcl` with the new object's attributes.
     """
-    return _find(question, bucket, object_).decision
+    return _find(request, bucket, object_).decision
 
 
-def needs_object(question: AccessRequest, bucket: Mapping[str, str]) -> bool:
+def needs_object(request: AccessRequest, bucket: Mapping[str, str]) -> bool:
     """Return True if the object's ACL, owner or tags can change the decision.
 
     The object must then be read first. This is never needed for users of the bucket's account,
     unless another account was ever allowed to write or a policy uses tags.
     """
-    return ACTIONS.get(question.action) == OBJECT and not _find(question, bucket, None).conclusive
+    return ACTIONS.get(request.action) == OBJECT and not _find(request, bucket, None).conclusive
 
 
 def _find(
-    question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
+    request: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
-    action = question.action
+    action = request.action
     if action not in ACTIONS:
         return _Finding(AccessDecision(False, f"{action} is not a known action"))
     try:
-        if question.principal.policies is not None:
-            return _by_identity(question, bucket, object_)
-        return _by_bucket(question, bucket, object_)
+        if request.principal.policies is not None:
+            return _by_identity(request, bucket, object_)
+        return _by_bucket(request, bucket, object_)
     except RingstackError as error:
-        if _can_manage_policy(question):
+        if _can_manage_policy(request):
             return _Finding(
                 AccessDecision(True, "the bucket's operators can always replace its policy")
             )
@@ -145,75 +145,75 @@ def _find(
 
 
 def _by_identity(
-    question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
+    request: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
     """Evaluate the principal's identity policies, then the bucket's rules."""
-    context = _context(question, object_)
+    context = _context(request, object_)
     result = identity_policy.evaluate(
-        question.principal, question.action, _target(question), context
+        request.principal, request.action, _target(request), context
     )
     if result.denying:
         text = f"{result.denying} of the caller's identity policies denies it"
         return _Finding(AccessDecision(False, text, final=True), not result.reads_tags)
     if not result.permitted and (
-        not question.owns_bucket or len(question.principal.policies or ()) > 1
+        not request.owns_bucket or len(request.principal.policies or ()) > 1
     ):
         text = "none of the caller's identity policies allows it"
         return _Finding(AccessDecision(False, text, final=True), not result.reads_tags)
-    finding = _by_bucket(question._replace(permitted=result.permitted), bucket, object_)
+    finding = _by_bucket(request._replace(permitted=result.permitted), bucket, object_)
     return finding._replace(conclusive=finding.conclusive and not result.reads_tags)
 
 
 def _by_bucket(
-    question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
+    request: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
     """Evaluate the bucket's policy, ownership and ACLs."""
     text = bucket.get(policy.ATTRIBUTE)
     if text is None:
-        return _by_owner_or_grant(question, bucket, object_, None)
+        return _by_owner_or_grant(request, bucket, object_, None)
     bucket_policy = policy.parse(
-        text, question.bucket, bucket.get(policy.PRINCIPAL_IDS_ATTRIBUTE, "{}")
+        text, request.bucket, bucket.get(policy.PRINCIPAL_IDS_ATTRIBUTE, "{}")
     )
-    finding = _by_policy(question, bucket, object_, bucket_policy)
+    finding = _by_policy(request, bucket, object_, bucket_policy)
     return finding._replace(
-        conclusive=finding.conclusive and not bucket_policy.reads_tags(question.action)
+        conclusive=finding.conclusive and not bucket_policy.reads_tags(request.action)
     )
 
 
-def _target(question: AccessRequest) -> str:
+def _target(request: AccessRequest) -> str:
     """Return the resource name that follows `arn:aws:s3:::`."""
-    is_of_object = ACTIONS[question.action] == OBJECT
-    return f"{question.bucket}/{question.key}" if is_of_object else question.bucket
+    is_object_action = ACTIONS[request.action] == OBJECT
+    return f"{request.bucket}/{request.key}" if is_object_action else request.bucket
 
 
-def _can_manage_policy(question: AccessRequest) -> bool:
-    principal = question.principal
+def _can_manage_policy(request: AccessRequest) -> bool:
+    principal = request.principal
     return (
-        question.owns_bucket
+        request.owns_bucket
         and (principal.operator or principal.administrator)
-        and question.action in POLICY_ACTIONS
+        and request.action in POLICY_ACTIONS
     )
 
 
 def _by_policy(
-    question: AccessRequest,
+    request: AccessRequest,
     bucket: Mapping[str, str],
     object_: Mapping[str, str] | None,
     bucket_policy: Policy,
 ) -> _Finding:
     """Evaluate a bucket policy, checking explicit denies first."""
-    context = _context(question, object_)
-    target = _target(question)
-    denying = bucket_policy.denying(question.principal, question.action, target, context)
-    if denying is not None and not _can_manage_policy(question):
+    context = _context(request, object_)
+    target = _target(request)
+    denying = bucket_policy.denying(request.principal, request.action, target, context)
+    if denying is not None and not _can_manage_policy(request):
         return _Finding(
             AccessDecision(False, f"{denying.label} of the policy denies it", final=True)
         )
     allowing = bucket_policy.allowing(
-        question.principal, question.action, target, context, by_role=question.by_role
+        request.principal, request.action, target, context, by_role=request.by_role
     )
     if (
-        not question.owns_bucket
+        not request.owns_bucket
         and block_of(bucket).restrict_buckets
         and policy.is_public(bucket_policy)
     ):
@@ -222,11 +222,11 @@ def _by_policy(
         )
         return _Finding(AccessDecision(False, text, final=True))
     label = None if allowing is None else allowing.label
-    return _by_owner_or_grant(question, bucket, object_, label)
+    return _by_owner_or_grant(request, bucket, object_, label)
 
 
 def _by_owner_or_grant(
-    question: AccessRequest,
+    request: AccessRequest,
     bucket: Mapping[str, str],
     object_: Mapping[str, str] | None,
     allowing: str | None,
@@ -235,32 +235,32 @@ def _by_owner_or_grant(
 
     `allowing` is the label of the policy statement that allows the request, if any.
     """
-    action, principal = question.action, question.principal
-    owners_say = action in OF_OBJECT_OWNER and not principal.administrator
+    action, principal = request.action, request.principal
+    object_owner_decides = action in OF_OBJECT_OWNER and not principal.administrator
     foreign = (
-        owners_say
+        object_owner_decides
         and object_ is not None
-        and ownership.owner_of(bucket, question.owner, object_) != question.owner
+        and ownership.owner_of(bucket, request.owner, object_) != request.owner
     )
     if not foreign:
-        settled = not (owners_say and FOREIGN_ATTRIBUTE in bucket and ownership.has_acls(bucket))
-        if question.owns_bucket and question.by_role:
-            return _Finding(AccessDecision(True, "the caller's account owns the bucket"), settled)
+        conclusive = not (object_owner_decides and FOREIGN_ATTRIBUTE in bucket and ownership.has_acls(bucket))
+        if request.owns_bucket and request.by_role:
+            return _Finding(AccessDecision(True, "the caller's account owns the bucket"), conclusive)
         if allowing is not None:
-            return _Finding(AccessDecision(True, f"{allowing} of the policy allows it"), settled)
+            return _Finding(AccessDecision(True, f"{allowing} of the policy allows it"), conclusive)
     if action in OF_UPLOADER:
-        return _by_initiator(question, object_)
+        return _by_initiator(request, object_)
     if not ownership.has_acls(bucket):
         return _Finding(AccessDecision(False, "no statement of the policy allows it"))
-    return _by_grant(question, bucket, object_)
+    return _by_grant(request, bucket, object_)
 
 
-def _by_initiator(question: AccessRequest, upload: Mapping[str, str] | None) -> _Finding:
+def _by_initiator(request: AccessRequest, upload: Mapping[str, str] | None) -> _Finding:
     """Let the initiator list and abort an upload, as S3 does by default."""
-    account = question.principal.account
-    if not account or not question.by_role:
+    account = request.principal.account
+    if not account or not request.by_role:
         return _Finding(AccessDecision(False, "no statement of the policy allows it"))
-    if upload is not None and ownership.initiator_of(question.owner, upload) == account:
+    if upload is not None and ownership.initiator_of(request.owner, upload) == account:
         return _Finding(
             AccessDecision(True, "the caller's account started the upload"), conclusive=False
         )
@@ -270,45 +270,45 @@ def _by_initiator(question: AccessRequest, upload: Mapping[str, str] | None) -> 
 
 
 def _by_grant(
-    question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
+    request: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
     """Decide by ACL grants and the object owner's implicit permissions."""
-    action, principal = question.action, question.principal
-    holds = (
+    action, principal = request.action, request.principal
+    owns_object = (
         object_ is not None
-        and question.by_role
+        and request.by_role
         and bool(principal.account)
-        and ownership.owner_of(bucket, question.owner, object_) == principal.account
+        and ownership.owner_of(bucket, request.owner, object_) == principal.account
     )
-    if holds and action in OF_OBJECT_OWNER:
+    if owns_object and action in OF_OBJECT_OWNER:
         return _Finding(
             AccessDecision(True, "the caller's account owns the object"), conclusive=False
         )
     ignore_public = block_of(bucket).ignore_acls
     if action in acl.OF_OBJECT:
         grants = acl.decoded((object_ or {}).get(acl.ATTRIBUTE, ""))
-        grant = _grant(question, grants, acl.OF_OBJECT[action], ignore_public=ignore_public)
-        hopeless = principal.anonymous and ignore_public
-        return _granted(grant, "object", settled=hopeless)
+        grant = _grant(request, grants, acl.OF_OBJECT[action], ignore_public=ignore_public)
+        no_grant_can_apply = principal.anonymous and ignore_public
+        return _granted(grant, "object", settled=no_grant_can_apply)
     if action not in acl.OF_BUCKET:
         return _granted(None, "bucket", settled=action not in OF_OBJECT_OWNER)
     grants = acl.decoded(bucket.get(acl.ATTRIBUTE, ""))
-    grant = _grant(question, grants, acl.OF_BUCKET[action], ignore_public=ignore_public)
+    grant = _grant(request, grants, acl.OF_BUCKET[action], ignore_public=ignore_public)
     if grant is None or ACTIONS[action] != OBJECT:
         return _granted(grant, "bucket", settled=True)
     # WRITE allows creating objects. Only their owners may change existing objects.
-    if holds or (object_ is None and action == "s3:PutObject"):
+    if owns_object or (object_ is None and action == "s3:PutObject"):
         return _granted(grant, "bucket", settled=False)
     text = "a write grant on the bucket covers new objects and objects that the caller owns"
     return _Finding(AccessDecision(False, text), conclusive=False)
 
 
 def _grant(
-    question: AccessRequest, grants: acl.Grants, permission: str, *, ignore_public: bool
+    request: AccessRequest, grants: acl.Grants, permission: str, *, ignore_public: bool
 ) -> acl.Grant | None:
     for grant in acl.without_public(grants) if ignore_public else grants:
         if grant.includes(permission) and grant.reaches(
-            question.principal, by_role=question.by_role
+            request.principal, by_role=request.by_role
         ):
             return grant
     return None
@@ -335,15 +335,15 @@ def context_of(principal: Principal) -> dict[str, Sequence[str]]:
 
 
 def _context(
-    question: AccessRequest, object_: Mapping[str, str] | None
+    request: AccessRequest, object_: Mapping[str, str] | None
 ) -> Mapping[str, Sequence[str]]:
     """Return all condition values.
 
     Values that describe the caller and the object are never taken from the request.
     """
-    principal = question.principal
-    context = {**question.context, **context_of(principal)}
-    names = (project_of(question.owner), question.owner_number)
+    principal = request.principal
+    context = {**request.context, **context_of(principal)}
+    names = (project_of(request.owner), request.owner_number)
     context["s3:resourceaccount"] = tuple(filter(None, names))
     tags = (object_ or {}).get(TAGS_ATTRIBUTE)
     if tags:

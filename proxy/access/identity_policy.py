@@ -75,23 +75,23 @@ def evaluate(
 
 
 def may_assume(
-    principal: Principal, role: str, owner: str, trusted: Policy, context: Context
+    principal: Principal, role: str, owner: str, trust_policy: Policy, context: Context
 ) -> bool:
     """Return True if a principal may assume the role with ARN `role`.
 
-    `owner` is the role's account, and `trusted` is its trust policy. Within the same account, being
+    `owner` is the role's account, and `trust_policy` is its trust policy. Within the same account, being
     named in the trust policy is sufficient. A principal trusted only through its account, or from
     another account, also needs its own permission. Users with a Keystone operator role have that
     permission.
     """
     permitted = principal.operator
     if principal.policies is not None:
-        personal = evaluate(principal, ASSUME_ROLE, role, context)
-        if personal.denying or (len(principal.policies) > 1 and not personal.permitted):
+        identity_result = evaluate(principal, ASSUME_ROLE, role, context)
+        if identity_result.denying or (len(principal.policies) > 1 and not identity_result.permitted):
             # A session with a session policy is limited to the actions that this policy allows.
             return False
-        permitted = personal.permitted
-    if trusted.denying(principal, ASSUME_ROLE, role, context) is not None:
+        permitted = identity_result.permitted
+    if trust_policy.denying(principal, ASSUME_ROLE, role, context) is not None:
         return False
-    allowing = trusted.allowing(principal, ASSUME_ROLE, role, context, by_role=permitted)
+    allowing = trust_policy.allowing(principal, ASSUME_ROLE, role, context, by_role=permitted)
     return allowing is not None and (permitted or principal.account == owner)

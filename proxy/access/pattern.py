@@ -140,9 +140,9 @@ def _accepts(pattern: str, text: str) -> bool:
     return _Automaton.of(pattern).accepts(text)
 
 
-def continues(pattern: str, beginning: str) -> bool:
-    """Return True if a longer string that starts with `beginning` can match."""
-    return _Automaton.of(pattern).continues(beginning)
+def continues(pattern: str, prefix: str) -> bool:
+    """Return True if a longer string that starts with `prefix` can match."""
+    return _Automaton.of(pattern).continues(prefix)
 
 
 class _Automaton(NamedTuple):
@@ -176,9 +176,9 @@ class _Automaton(NamedTuple):
         """Return True if the whole string matches."""
         return bool(self._read(text) >> self.length & 1)
 
-    def continues(self, beginning: str) -> bool:
-        """Return True if a longer string that starts with `beginning` can match."""
-        states = self._read(beginning)
+    def continues(self, prefix: str) -> bool:
+        """Return True if a longer string that starts with `prefix` can match."""
+        states = self._read(prefix)
         final_state = 1 << self.length
         return bool(states & (final_state - 1)) or bool(states & final_state & self.loops)
 
@@ -186,8 +186,8 @@ class _Automaton(NamedTuple):
         _, characters, anything, loops = self
         states = 1
         for character in text:
-            met = states & (characters.get(character, 0) | anything)
-            states = met << 1 | states & loops
+            advancing = states & (characters.get(character, 0) | anything)
+            states = advancing << 1 | states & loops
             if not states:
                 break
         return states

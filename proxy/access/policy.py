@@ -194,15 +194,15 @@ _IDENTITY = _Subject(has_principal=False)
 
 
 @lru_cache(maxsize=256)
-def parse(text: str, bucket: str, people: str = "{}") -> Policy:
+def parse(text: str, bucket: str, principal_ids_json: str = "{}") -> Policy:
     """Parse a bucket policy.
 
-    `people` is the result of `resolve_principal_ids` as JSON.
+    `principal_ids_json` is the result of `resolve_principal_ids` as JSON.
 
     Raises:
         Refused: MalformedPolicy, with a message that names the problem.
     """
-    return _parse(text, _Subject(bucket, principal_ids=json.loads(people)))
+    return _parse(text, _Subject(bucket, principal_ids=json.loads(principal_ids_json)))
 
 
 @lru_cache(maxsize=1024)
@@ -216,13 +216,13 @@ def parse_identity(text: str) -> Policy:
 
 
 @lru_cache(maxsize=256)
-def parse_trust(text: str, people: str = "{}") -> Policy:
-    """Parse a role's trust policy, with `people` as for `parse`.
+def parse_trust(text: str, principal_ids_json: str = "{}") -> Policy:
+    """Parse a role's trust policy, with `principal_ids_json` as for `parse`.
 
     Raises:
         Refused: The policy is invalid (MalformedPolicy).
     """
-    return _parse(text, _Subject(has_resource=False, principal_ids=json.loads(people)))
+    return _parse(text, _Subject(has_resource=False, principal_ids=json.loads(principal_ids_json)))
 
 
 def _parse(text: str, subject: _Subject) -> Policy:
@@ -266,8 +266,8 @@ def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) < len(pairs):
         names = [name for name, _ in pairs]
-        twice = next(name for name in names if names.count(name) > 1)
-        raise malformed(f"Duplicate field {_excerpt(twice)}")
+        duplicate = next(name for name in names if names.count(name) > 1)
+        raise malformed(f"Duplicate field {_excerpt(duplicate)}")
     return result
 
 
@@ -301,7 +301,7 @@ def _statement(raw_statement: Any, number: int, subject: _Subject, *, variables:
     )
     if not_principals and effect == "Allow":
         raise malformed("Allow with NotPrincipal is not allowed.")
-    action_names, but_actions = _element_or_negation(raw_statement, "Action")
+    action_names, not_actions = _element_or_negation(raw_statement, "Action")
     resources, not_resources = _element_or_negation(
         raw_statement, "Resource", "*" if not subject.has_resource else None
     )
@@ -309,13 +309,13 @@ def _statement(raw_statement: Any, number: int, subject: _Subject, *, variables:
         _resource(resource_text, subject, variables=variables)
         for resource_text in _texts(resources, "Resource")
     )
-    kinds = {BUCKET, OBJECT} if not_resources and subject.bucket else _kinds(patterns, subject)
+    resource_types = {BUCKET, OBJECT} if not_resources and subject.bucket else _kinds(patterns, subject)
     statement = Statement(
         f'statement {number} ("{name}")' if name else f"statement {number}",
         effect == "Allow",
         _principals(principals, subject.principal_ids),
         not_principals,
-        _actions(_texts(action_names, "Action"), kinds, but=but_actions),
+        _actions(_texts(action_names, "Action"), resource_types, but=not_actions),
         patterns,
         not_resources,
         _conditions(raw_statement.get("Condition", {}), variables=variables),
@@ -360,8 +360,8 @@ def _principals(value: Any, resolved_names: PrincipalIds) -> Principals:
     if not isinstance(value, dict) or not value:
         raise malformed(f"Invalid principal in policy: {_excerpt(value)}")
     accounts, canonical_ids = set(), set()
-    people: dict[str, set[tuple[str, str]]] = {"user": set(), "role": set()}
-    everybody = False
+    by_kind: dict[str, set[tuple[str, str]]] = {"user": set(), "role": set()}
+    wildcard = False
     for kind, entries in value.items():
         if kind not in _PRINCIPAL_TYPES:
             raise malformed(f"Invalid principal in policy: {_excerpt(kind)}")
@@ -372,22 +372,22 @@ def _principals(value: Any, resolved_names: PrincipalIds) -> Principals:
             if kind == "CanonicalUser" and _CANONICAL_ID.match(text):
                 canonical_ids.add(text)
             elif kind == "AWS" and text == "*":
-                everybody = True
+                wildcard = True
             elif kind == "AWS" and match is not None and match[3] is not None:
                 names = resolved_names.get(text, (match[4],))
-                people[match[3]].update((project_of(match[1]), name) for name in names)
+                by_kind[match[3]].update((project_of(match[1]), name) for name in names)
             elif kind == "AWS" and (match is not None or _ACCOUNT.match(text)):
                 accounts.add(project_of(text if match is None else match[1]))
             elif kind in {"AWS", "CanonicalUser"} or text == "*":
                 raise malformed(f"Invalid principal in policy: {_excerpt(text)}")
     return Principals(
-        everybody,
+        wildcard,
         frozenset(accounts),
-        frozenset(people["user"]),
+        frozenset(by_kind["user"]),
         frozenset(canonical_ids),
         "Service" in value,
         "Federated" in value,
-        frozenset(people["role"]),
+        frozenset(by_kind["role"]),
     )
 
 
@@ -475,13 +475,13 @@ def _kinds(patterns: Sequence[Template], subject: _Subject) -> set[str]:
     }
 
 
-def _actions(names: Sequence[str], kinds: set[str], *, but: bool) -> frozenset[str]:
+def _actions(names: Sequence[str], resource_types: set[str], *, but: bool) -> frozenset[str]:
     matched_actions: frozenset[str] = frozenset()
     for name in names:
         matching = actions_like(name)
         if not matching:
             raise malformed(f"Policy has invalid action: {_excerpt(name)}")
-        if not (but or any(NAMED[action] in kinds for action in matching)):
+        if not (but or any(NAMED[action] in resource_types for action in matching)):
             text = f"Action does not apply to any resource(s) in statement: {_excerpt(name)}"
             raise malformed(text)
         matched_actions |= matching

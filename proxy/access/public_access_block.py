@@ -21,7 +21,7 @@ class PublicBlock(NamedTuple):
 
     def encoded(self) -> str:
         """Encode the settings as an attribute value."""
-        return "".join("1" if switch else "0" for switch in self)
+        return "".join("1" if enabled else "0" for enabled in self)
 
 
 OFF = PublicBlock()

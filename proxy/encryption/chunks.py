@@ -73,18 +73,18 @@ class Layout(msgspec.Struct, array_like=True, frozen=True):
         Each item is (body, plaintext offset, stored offset). Ten thousand parts of equal size cost
         no more than one.
         """
-        number = begins = stored_at = 0
+        number = plain_offset = stored_offset = 0
         for size, count in self.runs:
-            if size and begins < end and start < begins + size * count:
-                low = max(start - begins, 0) // size
-                high = min(count, -(-(end - begins) // size))
+            if size and plain_offset < end and start < plain_offset + size * count:
+                low = max(start - plain_offset, 0) // size
+                high = min(count, -(-(end - plain_offset) // size))
                 for index in range(low, high):
                     at = (number + index) * SALT_BYTES
                     body = Body(self.salts[at : at + SALT_BYTES], size)
-                    yield body, begins + index * size, stored_at + index * ciphertext_size(size)
+                    yield body, plain_offset + index * size, stored_offset + index * ciphertext_size(size)
             number += count
-            begins += size * count
-            stored_at += ciphertext_size(size) * count
+            plain_offset += size * count
+            stored_offset += ciphertext_size(size) * count
 
 
 def layout_of(sequences: Sequence[Body]) -> Layout:
@@ -157,12 +157,12 @@ def plan(layout: Layout, data_key: bytes, start: int, length: int) -> Plan:
     """Return the read plan for plaintext bytes [start, start+length)."""
     first = last = 0
     body_ranges: list[tuple[Body, int, int]] = []
-    for body, begins, stored_at in layout.bodies(start, start + length):
-        low, high = max(start - begins, 0), min(start + length - begins, body.size)
+    for body, plain_offset, stored_offset in layout.bodies(start, start + length):
+        low, high = max(start - plain_offset, 0), min(start + length - plain_offset, body.size)
         end = -(-high // CHUNK_BYTES) * CHUNK_BYTES
         if not body_ranges:
-            first = stored_at + ciphertext_size(low // CHUNK_BYTES * CHUNK_BYTES)
-        last = stored_at + ciphertext_size(min(end, body.size))
+            first = stored_offset + ciphertext_size(low // CHUNK_BYTES * CHUNK_BYTES)
+        last = stored_offset + ciphertext_size(min(end, body.size))
         body_ranges.append((body, low, high))
     return Plan(first, last - first, _pieces(data_key, body_ranges))
 
@@ -171,12 +171,12 @@ def _pieces(data_key: bytes, body_ranges: Sequence[tuple[Body, int, int]]) -> It
     for body, low, high in body_ranges:
         cipher = derive_cipher(data_key, _DOMAIN, body.salt)
         for number in range(low // CHUNK_BYTES, -(-high // CHUNK_BYTES)):
-            begins = number * CHUNK_BYTES
-            size = min(CHUNK_BYTES, body.size - begins)
+            plain_offset = number * CHUNK_BYTES
+            size = min(CHUNK_BYTES, body.size - plain_offset)
             yield Piece(
                 cipher,
                 number,
                 size + TAG_BYTES,
-                max(low - begins, 0),
-                min(high - begins, size),
+                max(low - plain_offset, 0),
+                min(high - plain_offset, size),
             )

@@ -24,7 +24,7 @@ from store.record import (
 async def decrypt_range(
     store: Store,
     stored_object: StoredObject,
-    sealed: EncryptionEnvelope,
+    object_envelope: EncryptionEnvelope,
     load_key: Callable[[], Awaitable[DataKey]],
     start: int,
     length: int,
@@ -39,8 +39,8 @@ async def decrypt_range(
     key = await load_key()
     if length <= 0:
         return
-    plan = chunks.plan(sealed.layout, key.key, start, length)
-    stored = store.read(with_ciphertext_size(stored_object, sealed), plan.start, plan.length)
+    plan = chunks.plan(object_envelope.layout, key.key, start, length)
+    stored = store.read(with_ciphertext_size(stored_object, object_envelope), plan.start, plan.length)
     try:
         # Batch the chunks, because each yielded piece has a cost.
         rest, ready = memoryview(b""), list[bytes]()
@@ -50,10 +50,10 @@ async def decrypt_range(
                 if ready:
                     yield b"".join(ready)
                     ready.clear()
-                following = await anext(stored, None)
-                if following is None:
+                next_data = await anext(stored, None)
+                if next_data is None:
                     raise Corrupt("BodyCut", "an encrypted body is truncated")
-                rest = memoryview(following)
+                rest = memoryview(next_data)
                 missing = piece.length - len(chunk)
                 chunk = memoryview(b"".join((chunk, rest[:missing])))
                 rest = rest[missing:]
@@ -67,13 +67,13 @@ async def decrypt_range(
 
 def decrypt_all(pieces: Iterator[Piece], stored: bytes) -> Iterator[bytes]:
     """Decrypt the consecutive chunks of a body that is in memory."""
-    at = 0
+    offset = 0
     for piece in pieces:
-        yield piece.decrypt(stored[at : at + piece.length])
-        at += piece.length
+        yield piece.decrypt(stored[offset : offset + piece.length])
+        offset += piece.length
 
 
-def with_ciphertext_size(stored_object: StoredObject, sealed: EncryptionEnvelope) -> StoredObject:
+def with_ciphertext_size(stored_object: StoredObject, object_envelope: EncryptionEnvelope) -> StoredObject:
     """Return the object with the ciphertext size that the underlying store uses."""
-    record = msgspec.structs.replace(stored_object.record, body_size=sealed.layout.sealed_size)
+    record = msgspec.structs.replace(stored_object.record, body_size=object_envelope.layout.sealed_size)
     return stored_object._replace(record=record)

@@ -48,7 +48,7 @@ def _new_etag(env: Env, method: Method, md5: str, *, shows_md5: bool) -> str:
 def copy_draft(
     env: Env,
     source: ObjectRecord,
-    sealed: EncryptionEnvelope | None,
+    source_envelope: EncryptionEnvelope | None,
     method: Method,
     draft: Draft,
     *,
@@ -62,12 +62,12 @@ def copy_draft(
     draft = draft._replace(size=source.size if draft.size is None else draft.size)
     if draft.etag is not None:
         return draft
-    was_opaque = sealed is not None and sealed.method.is_opaque
+    was_opaque = source_envelope is not None and source_envelope.method.is_opaque
     if method.is_opaque and not shows_md5:
-        is_kept = was_opaque
+        keeps_etag = was_opaque
     else:
-        is_kept = not was_opaque or bool(source.parts)
-    if is_kept:
+        keeps_etag = not was_opaque or bool(source.parts)
+    if keeps_etag:
         return draft._replace(etag=source.etag)
     if source.parts:  # The MD5s of the parts would reveal as much.
         parts = tuple(msgspec.structs.replace(part, etag="") for part in source.parts)

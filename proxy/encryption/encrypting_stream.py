@@ -45,13 +45,13 @@ class EncryptingStream:
     async def stream(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         """Yield the encrypted body."""
         batch: list[bytes] = []
-        have = 0
+        batch_bytes = 0
         async for piece in body:
             batch.append(piece)
-            have += len(piece)
-            if have >= BATCH_BYTES:
+            batch_bytes += len(piece)
+            if batch_bytes >= BATCH_BYTES:
                 data = b"".join(batch)
-                batch, have = [], 0
+                batch, batch_bytes = [], 0
                 yield await self._env.offload(partial(self._sealed, data))
         data = b"".join(batch)
         if len(data) > OFFLOAD_BYTES:

@@ -122,22 +122,22 @@ def sensitive_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in attributes.items() if name.startswith(_SENSITIVE_PREFIX)}
 
 
-def attribute_of(seal: EncryptionEnvelope) -> str:
+def attribute_of(envelope: EncryptionEnvelope) -> str:
     """Encode an envelope as an attribute value."""
-    return binascii.b2a_base64(_encode(seal), newline=False).decode()
+    return binascii.b2a_base64(_encode(envelope), newline=False).decode()
 
 
-def wrap(key: bytes, secret: bytes, bound: bytes, salt: bytes) -> bytes:
+def wrap(key: bytes, secret: bytes, associated_data: bytes, salt: bytes) -> bytes:
     """Encrypt a secret with a key. `salt` must be random and never reused."""
     assert len(salt) == SALT_BYTES
-    return salt + derive_cipher(key, _DOMAIN, salt).encrypt(_NONCE, secret, bound)
+    return salt + derive_cipher(key, _DOMAIN, salt).encrypt(_NONCE, secret, associated_data)
 
 
-def unwrap(key: bytes, wrapped: bytes, bound: bytes) -> bytes | None:
+def unwrap(key: bytes, wrapped: bytes, associated_data: bytes) -> bytes | None:
     """Decrypt a wrapped secret. Return None if the key is wrong or any input changed."""
     salt, rest = wrapped[:SALT_BYTES], wrapped[SALT_BYTES:]
     try:
-        return derive_cipher(key, _DOMAIN, salt).decrypt(_NONCE, rest, bound)
+        return derive_cipher(key, _DOMAIN, salt).decrypt(_NONCE, rest, associated_data)
     except InvalidTag:
         return None
 

@@ -71,13 +71,13 @@ class KeyWrapper:
         def attributes_of(plain_attributes: Mapping[str, str]) -> dict[str, str]:
             method_fields = (method.kind, method.key_id, method.context, method.bucket_key)
             new = EncryptionEnvelope(*method_fields, b"", b"", layout)
-            bound = new.associated_data(where)
-            master, sealed = keys.seal(secret, bound, self.new_salt())
+            associated_data = new.associated_data(where)
+            master, sealed = keys.seal(secret, associated_data, self.new_salt())
             hidden = envelope.sensitive_attributes(plain_attributes) if method.is_opaque else {}
             wrapped_hidden = b""
             if hidden:
                 packed = msgspec.msgpack.encode(hidden)
-                _, wrapped_hidden = keys.seal(packed, bound + envelope.HIDDEN, self.new_salt())
+                _, wrapped_hidden = keys.seal(packed, associated_data + envelope.HIDDEN, self.new_salt())
             new = msgspec.structs.replace(new, master=master, sealed=sealed, hidden=wrapped_hidden)
             visible = {
                 name: value for name, value in plain_attributes.items() if name not in hidden
@@ -87,35 +87,35 @@ class KeyWrapper:
         return attributes_of
 
     async def hidden_attributes(
-        self, where: ObjectName, sealed: EncryptionEnvelope
+        self, where: ObjectName, object_envelope: EncryptionEnvelope
     ) -> dict[str, str]:
         """Decrypt the attributes that are hidden from readers without the store's keys."""
-        keys = await self.master_keys(sealed.method)
+        keys = await self.master_keys(object_envelope.method)
         packed = keys.open(
-            sealed.master, sealed.hidden, sealed.associated_data(where) + envelope.HIDDEN
+            object_envelope.master, object_envelope.hidden, object_envelope.associated_data(where) + envelope.HIDDEN
         )
         return msgspec.msgpack.decode(packed, type=dict[str, str])
 
-    async def unwrap_secret(self, where: ObjectName, sealed: EncryptionEnvelope) -> bytes:
+    async def unwrap_secret(self, where: ObjectName, object_envelope: EncryptionEnvelope) -> bytes:
         """Unwrap the envelope's secret. Raise Corrupt, Refused or Unavailable on failure."""
-        keys = await self.master_keys(sealed.method)
-        return keys.open(sealed.master, sealed.sealed, sealed.associated_data(where))
+        keys = await self.master_keys(object_envelope.method)
+        return keys.open(object_envelope.master, object_envelope.sealed, object_envelope.associated_data(where))
 
     async def data_key(
-        self, where: ObjectName, sealed: EncryptionEnvelope, customer_key: bytes
+        self, where: ObjectName, object_envelope: EncryptionEnvelope, customer_key: bytes
     ) -> DataKey:
         """Return an object's data key.
 
         Raise Refused if a required customer key is missing or wrong.
         """
-        secret = await self.unwrap_secret(where, sealed)
-        if sealed.kind == CUSTOMER:
+        secret = await self.unwrap_secret(where, object_envelope)
+        if object_envelope.kind == CUSTOMER:
             if not customer_key:
                 raise key_required()
-            opened = envelope.unwrap(customer_key, secret, customer_key_binding(where))
-            if opened is None:
+            unwrapped = envelope.unwrap(customer_key, secret, customer_key_binding(where))
+            if unwrapped is None:
                 raise Refused("WrongCustomerKey", "The object was encrypted with a different key.")
-            secret = opened
+            secret = unwrapped
         return envelope.data_key(secret)
 
 

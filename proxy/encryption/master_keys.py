@@ -42,34 +42,34 @@ class Keys(NamedTuple):
     newest: bytes
     secrets: Mapping[bytes, bytes]
 
-    def seal(self, secret: bytes, bound: bytes, salt: bytes) -> tuple[bytes, bytes]:
+    def seal(self, secret: bytes, associated_data: bytes, salt: bytes) -> tuple[bytes, bytes]:
         """Wrap a secret with the newest version, and return its fingerprint and the result."""
-        return self.newest, wrap(self.secrets[self.newest], secret, bound, salt)
+        return self.newest, wrap(self.secrets[self.newest], secret, associated_data, salt)
 
-    def open(self, mark: bytes, sealed: bytes, bound: bytes) -> bytes:
+    def open(self, fingerprint: bytes, wrapped: bytes, associated_data: bytes) -> bytes:
         """Unwrap a secret with the version that has the given fingerprint.
 
         Raises:
             Unavailable: This machine lacks that version.
             Corrupt: The wrapped secret does not verify.
         """
-        secret = self.secrets.get(mark)
+        secret = self.secrets.get(fingerprint)
         if secret is None:
             raise Unavailable(
                 "KeyMissing",
-                f"master key {mark.hex()} has not reached this machine; is its node daemon "
+                f"master key {fingerprint.hex()} has not reached this machine; is its node daemon "
                 "running?",
             )
-        opened = unwrap(secret, sealed, bound)
-        if opened is None:
+        unwrapped = unwrap(secret, wrapped, associated_data)
+        if unwrapped is None:
             raise Corrupt("BadSeal", "an object's data key failed verification")
-        return opened
+        return unwrapped
 
 
 def keys_of(secrets: list[bytes], newest: int = -1) -> Keys:
     """Build `Keys` from secrets, where `newest` indexes the one that encrypts."""
-    marks = [hashlib.sha256(b"mark" + secret).digest()[:MARK_BYTES] for secret in secrets]
-    return Keys(marks[newest], dict(zip(marks, secrets, strict=True)))
+    fingerprints = [hashlib.sha256(b"mark" + secret).digest()[:MARK_BYTES] for secret in secrets]
+    return Keys(fingerprints[newest], dict(zip(fingerprints, secrets, strict=True)))
 
 
 class MasterKeys(Protocol):
@@ -190,8 +190,8 @@ class StoredKeys:
     def _opened(self, name: str, key_object: StoredObject) -> NamedKey:
         try:
             wrapped = _decode_wrapped(key_object.inline)
-            opened = self._masters.current().open(wrapped.master, wrapped.sealed, _bound(name))
-            return _decode_key(opened)
+            unwrapped = self._masters.current().open(wrapped.master, wrapped.sealed, _bound(name))
+            return _decode_key(unwrapped)
         except msgspec.MsgspecError:
             raise Corrupt("BadKey", f"key {name!r} cannot be read") from None
 

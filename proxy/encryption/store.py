@@ -142,16 +142,16 @@ class EncryptedStore:
 
     async def check_key(self, stored: StoredObject) -> None:
         """Check that this request can decrypt an object, raising as `KeyWrapper.data_key` does."""
-        sealed = envelope_of(stored.record.attributes)
-        if sealed is not None:
-            await self._wrapper.data_key(stored.where, sealed, self._sse.read_key)
+        key_envelope = envelope_of(stored.record.attributes)
+        if key_envelope is not None:
+            await self._wrapper.data_key(stored.where, key_envelope, self._sse.read_key)
 
     async def has_key_of(self, upload: StoredObject) -> bool:
         """Return True if this request has the customer key of an SSE-C upload."""
-        sealed, method = envelope_of(upload.record.attributes), self._sse.method
-        if sealed is None or method is None:
+        key_envelope, method = envelope_of(upload.record.attributes), self._sse.method
+        if key_envelope is None or method is None:
             return False
-        secret = await self._wrapper.unwrap_secret(upload.where, sealed)
+        secret = await self._wrapper.unwrap_secret(upload.where, key_envelope)
         return (
             envelope.unwrap(method.customer_key, secret, customer_key_binding(upload.where))
             is not None
@@ -176,27 +176,27 @@ class EncryptedStore:
         If the key is unavailable, the inline body is omitted. With `is_read`, an unusable
         server-side key raises instead, because the MD5 cannot be shown.
         """
-        sealed = envelope_of(stored.record.attributes)
-        assert sealed is not None
-        size, inline, etag = sealed.layout.size, b"", stored.record.etag
-        can_open = sealed.kind != CUSTOMER or bool(self._sse.read_key)
-        if key is None and can_open and (stored.inline or sealed.hidden or self._shows_md5):
+        key_envelope = envelope_of(stored.record.attributes)
+        assert key_envelope is not None
+        size, inline, etag = key_envelope.layout.size, b"", stored.record.etag
+        can_decrypt = key_envelope.kind != CUSTOMER or bool(self._sse.read_key)
+        if key is None and can_decrypt and (stored.inline or key_envelope.hidden or self._shows_md5):
             try:
-                key = await self._wrapper.data_key(stored.where, sealed, self._sse.read_key)
+                key = await self._wrapper.data_key(stored.where, key_envelope, self._sse.read_key)
             except Refused:  # The key is disabled or wrong. A later read reports the error.
-                if is_read and sealed.kind != CUSTOMER:
+                if is_read and key_envelope.kind != CUSTOMER:
                     raise
         if key is not None:
             if stored.inline:
-                plan = chunks.plan(sealed.layout, key.key, 0, size)
+                plan = chunks.plan(key_envelope.layout, key.key, 0, size)
                 inline = b"".join(decrypt_all(plan.pieces, stored.inline))
-            if self._shows_md5 and sealed.method.is_opaque and len(etag) == 2 * len(key.md5):
+            if self._shows_md5 and key_envelope.method.is_opaque and len(etag) == 2 * len(key.md5):
                 etag = key.md5.hex()  # Entity tags of manifests and links are longer.
         attributes = stored.record.attributes
-        if sealed.hidden and key is not None:
+        if key_envelope.hidden and key is not None:
             attributes = {
                 **attributes,
-                **await self._wrapper.hidden_attributes(stored.where, sealed),
+                **await self._wrapper.hidden_attributes(stored.where, key_envelope),
             }
         record = msgspec.structs.replace(
             stored.record, body_size=size, etag=etag, attributes=attributes
@@ -207,17 +207,17 @@ class EncryptedStore:
         self, stored_object: StoredObject, start: int = 0, length: int | None = None
     ) -> AsyncIterator[bytes]:
         """Stream plaintext bytes. Raise Refused if a required customer key is missing."""
-        sealed = envelope_of(stored_object.record.attributes)
-        if sealed is None:
+        key_envelope = envelope_of(stored_object.record.attributes)
+        if key_envelope is None:
             return self._store.read(stored_object, start, length)
-        size = sealed.layout.size
+        size = key_envelope.layout.size
         length = size - start if length is None else min(length, size - start)
         if stored_object.inline:
             return _single_chunk(stored_object.inline[start : start + length])
-        if sealed.kind == CUSTOMER and not self._sse.read_key:
+        if key_envelope.kind == CUSTOMER and not self._sse.read_key:
             raise key_required()
-        load_key = partial(self._wrapper.data_key, stored_object.where, sealed, self._sse.read_key)
-        return decrypt_range(self._store, stored_object, sealed, load_key, start, length)
+        load_key = partial(self._wrapper.data_key, stored_object.where, key_envelope, self._sse.read_key)
+        return decrypt_range(self._store, stored_object, key_envelope, load_key, start, length)
 
     def local_reader(self, stored_object: StoredObject) -> LocalReader | None:
         """Return direct access to a body, or None if it is encrypted."""
@@ -298,23 +298,23 @@ class EncryptedStore:
         keys = await self._wrapper.master_keys(
             method
         )  # Report missing keys before reading the body.
-        writing = EncryptingStream(
+        encryptor = EncryptingStream(
             self._env, self._env.random_bytes(DATA_KEY_BYTES), self._wrapper.new_salt()
         )
 
-        def sealed(_: BodyDigest) -> Draft:
-            draft = finish(writing.digest)
-            key = writing.key if where.space != UPLOADS else DataKey(writing.key.key)
+        def key_envelope(_: BodyDigest) -> Draft:
+            draft = finish(encryptor.digest)
+            key = encryptor.key if where.space != UPLOADS else DataKey(encryptor.key.key)
             secret = self._wrapper.secret_to_wrap(where, method, key)
             attributes_of = self._wrapper.attribute_encoder(
-                keys, where, method, secret, writing.layout
+                keys, where, method, secret, encryptor.layout
             )
-            return self._draft(draft, method, writing.digest, attributes_of(draft.attributes))
+            return self._draft(draft, method, encryptor.digest, attributes_of(draft.attributes))
 
         stored = await self._store.put_object(
-            where, writing.stream(body), sealed, check=check, hashed=False, policy=policy
+            where, encryptor.stream(body), key_envelope, check=check, hashed=False, policy=policy
         )
-        return await self._plain(stored, writing.key)
+        return await self._plain(stored, encryptor.key)
 
     async def _put_part(
         self,
@@ -329,22 +329,22 @@ class EncryptedStore:
 
         The salt starts with the part number, so that no part can replace another.
         """
-        of = envelope_of(part.upload.record.attributes)
-        if of is None:
+        upload_envelope = envelope_of(part.upload.record.attributes)
+        if upload_envelope is None:
             return await self._store.put_object(where, body, finish, check=check, policy=policy)
         method = self._sse.method
         customer_key = b"" if method is None else method.customer_key
-        key = await self._wrapper.data_key(part.upload.where, of, customer_key)
+        key = await self._wrapper.data_key(part.upload.where, upload_envelope, customer_key)
         salt = part.number.to_bytes(NUMBER_BYTES, "big") + self._wrapper.new_salt()[NUMBER_BYTES:]
-        writing = EncryptingStream(self._env, key.key, salt)
+        encryptor = EncryptingStream(self._env, key.key, salt)
 
-        def sealed(_: BodyDigest) -> Draft:
-            draft = finish(writing.digest)
+        def key_envelope(_: BodyDigest) -> Draft:
+            draft = finish(encryptor.digest)
             attributes = {**draft.attributes, envelope.PART: salt.hex()}
-            return self._draft(draft, of.method, writing.digest, attributes)
+            return self._draft(draft, upload_envelope.method, encryptor.digest, attributes)
 
         return await self._store.put_object(
-            where, writing.stream(body), sealed, check=check, hashed=False, policy=policy
+            where, encryptor.stream(body), key_envelope, check=check, hashed=False, policy=policy
         )
 
     async def put_bytes(
@@ -365,17 +365,17 @@ class EncryptedStore:
                 where, body, draft, check=check, series=series, stored=stored
             )
         keys = await self._wrapper.master_keys(method)
-        writing = EncryptingStream(
+        encryptor = EncryptingStream(
             self._env, self._env.random_bytes(DATA_KEY_BYTES), self._wrapper.new_salt()
         )
-        body = b"".join([piece async for piece in writing.stream(_single_chunk(body))])
-        secret = self._wrapper.secret_to_wrap(where, method, writing.key)
-        attributes_of = self._wrapper.attribute_encoder(keys, where, method, secret, writing.layout)
-        draft = self._draft(draft, method, writing.digest, attributes_of(draft.attributes))
+        body = b"".join([piece async for piece in encryptor.stream(_single_chunk(body))])
+        secret = self._wrapper.secret_to_wrap(where, method, encryptor.key)
+        attributes_of = self._wrapper.attribute_encoder(keys, where, method, secret, encryptor.layout)
+        draft = self._draft(draft, method, encryptor.digest, attributes_of(draft.attributes))
         written = await self._store.put_bytes(
             where, body, draft, check=check, series=series, stored=stored
         )
-        return await self._plain(written, writing.key)
+        return await self._plain(written, encryptor.key)
 
     async def update_object(
         self,
@@ -391,10 +391,10 @@ class EncryptedStore:
 
         def keep(record: ObjectRecord) -> Draft:
             draft = change(record)
-            sealed = record.attributes.get(envelope.ATTRIBUTE)
-            if sealed is None:
+            key_envelope = record.attributes.get(envelope.ATTRIBUTE)
+            if key_envelope is None:
                 return draft
-            return draft._replace(attributes={**draft.attributes, envelope.ATTRIBUTE: sealed})
+            return draft._replace(attributes={**draft.attributes, envelope.ATTRIBUTE: key_envelope})
 
         updated = await self._store.update_object(
             where,
@@ -426,14 +426,14 @@ class EncryptedStore:
             PreconditionFailed: The object changed meanwhile (SourceChanged).
         """
         old = await self._store.get_object(where, version_id=version_id)
-        sealed = envelope_of(old.record.attributes)
-        if sealed is None:
+        key_envelope = envelope_of(old.record.attributes)
+        if key_envelope is None:
             raise Refused("NotEncrypted", "the object is not encrypted")
-        key = await self._wrapper.data_key(where, sealed, b"")
-        hidden = await self._wrapper.hidden_attributes(where, sealed) if sealed.hidden else {}
+        key = await self._wrapper.data_key(where, key_envelope, b"")
+        hidden = await self._wrapper.hidden_attributes(where, key_envelope) if key_envelope.hidden else {}
         keys = await self._wrapper.master_keys(method)
         attributes_of = self._wrapper.attribute_encoder(
-            keys, where, method, key.packed, sealed.layout
+            keys, where, method, key.packed, key_envelope.layout
         )
         attribute = old.record.attributes[envelope.ATTRIBUTE]
 
@@ -470,27 +470,27 @@ class EncryptedStore:
         Between server-side keys, only the data key is rewrapped. Otherwise, an encrypted copy
         rewrites the body.
         """
-        sealed = envelope_of(source.record.attributes)
+        key_envelope = envelope_of(source.record.attributes)
         method = await self._method(where)
         if method is None:
-            if sealed is None:
+            if key_envelope is None:
                 return await self._store.copy_object(
                     source, where, draft, check=check, policy=policy
                 )
-            method = sealed.method if sealed.kind != CUSTOMER else Method(AES256)
+            method = key_envelope.method if key_envelope.kind != CUSTOMER else Method(AES256)
         draft = copy_draft(
-            self._env, source.record, sealed, method, draft, shows_md5=self._shows_md5
+            self._env, source.record, key_envelope, method, draft, shows_md5=self._shows_md5
         )
-        stored = await self._stored_now(source, sealed)
-        if sealed is None or CUSTOMER in {sealed.kind, method.kind} or not source.record.manifest:
+        stored = await self._stored_now(source, key_envelope)
+        if key_envelope is None or CUSTOMER in {key_envelope.kind, method.kind} or not source.record.manifest:
             if source.where == where and source.record.versions is None:
                 check = unchanged(stored.record, check)
             body = self.read(source)
             return await self._put(where, method, body, lambda _: draft, check, policy or "")
-        key = await self._wrapper.data_key(source.where, sealed, b"")
+        key = await self._wrapper.data_key(source.where, key_envelope, b"")
         keys = await self._wrapper.master_keys(method)
         attributes_of = self._wrapper.attribute_encoder(
-            keys, where, method, key.packed, sealed.layout
+            keys, where, method, key.packed, key_envelope.layout
         )
         digest = BodyDigest(source.record.size, key.md5.hex())
         draft = self._draft(draft, method, digest, attributes_of(draft.attributes))
@@ -498,22 +498,22 @@ class EncryptedStore:
         return await self._plain(copied, key)
 
     async def _stored_now(
-        self, source: StoredObject, sealed: EncryptionEnvelope | None
+        self, source: StoredObject, key_envelope: EncryptionEnvelope | None
     ) -> StoredObject:
         """Return a source object as the underlying store holds it.
 
         Raise PreconditionFailed("SourceChanged") if it has changed.
         """
-        if sealed is None:
+        if key_envelope is None:
             return source
-        if not sealed.method.is_opaque:
-            return with_ciphertext_size(source, sealed)
+        if not key_envelope.method.is_opaque:
+            return with_ciphertext_size(source, key_envelope)
         version_id = None if source.record.versions is None else source.record.version_id
         # The plaintext view differs from the stored record, so read the record again.
-        now = await self._store.get_object(source.where, version_id=version_id)
-        if view_independent_fields(now.record) != view_independent_fields(source.record):
+        current = await self._store.get_object(source.where, version_id=version_id)
+        if view_independent_fields(current.record) != view_independent_fields(source.record):
             raise source_changed()
-        return now
+        return current
 
     async def compose_object(
         self,
@@ -538,9 +538,9 @@ class EncryptedStore:
             request_id=request_id,
             policy=policy,
         )
-        of = envelope_of(draft.attributes)
-        if of is not None:
-            pieces, draft = await self._parts(where, of, pieces, draft)
+        upload_envelope = envelope_of(draft.attributes)
+        if upload_envelope is not None:
+            pieces, draft = await self._parts(where, upload_envelope, pieces, draft)
             return await self._plain(await join(where, pieces, draft))
         upload = {} if self._part is None else self._part.upload.record.attributes
         attributes = (upload, *(piece_object.record.attributes for piece_object, _, _ in pieces))
@@ -556,7 +556,7 @@ class EncryptedStore:
     async def _parts(
         self,
         where: ObjectName,
-        of: EncryptionEnvelope,
+        upload_envelope: EncryptionEnvelope,
         pieces: Sequence[tuple[StoredObject, int, int]],
         draft: Draft,
     ) -> tuple[list[tuple[StoredObject, int, int]], Draft]:
@@ -567,13 +567,13 @@ class EncryptedStore:
         part_objects = [part for part, _, _ in pieces]
         marked = zip(part_objects, draft.parts, strict=True)
         layout = layout_of([part_body(part.record, mark) for part, mark in marked])
-        secret = await self._wrapper.unwrap_secret(where, of)
+        secret = await self._wrapper.unwrap_secret(where, upload_envelope)
         attributes_of = self._wrapper.attribute_encoder(
-            await self._wrapper.master_keys(of.method), where, of.method, secret, layout
+            await self._wrapper.master_keys(upload_envelope.method), where, upload_envelope.method, secret, layout
         )
         digest = BodyDigest(layout.size, "")
         stored = [(part, 0, chunks.ciphertext_size(part.record.size)) for part in part_objects]
-        return stored, self._draft(draft, of.method, digest, attributes_of(draft.attributes))
+        return stored, self._draft(draft, upload_envelope.method, digest, attributes_of(draft.attributes))
 
     async def _joined(
         self, pieces: Sequence[tuple[StoredObject, int, int]]

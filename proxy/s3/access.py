@@ -88,8 +88,8 @@ async def put_bucket_policy(call: Call) -> Response:
         raise S3Error(
             "AccessDenied", "The bucket's public access block does not allow public policies."
         )
-    people = json.dumps(policy.resolve_principal_ids(principal_names, ids))
-    change = {policy.ATTRIBUTE: text, policy.PRINCIPAL_IDS_ATTRIBUTE: people}
+    principal_ids_json = json.dumps(policy.resolve_principal_ids(principal_names, ids))
+    change = {policy.ATTRIBUTE: text, policy.PRINCIPAL_IDS_ATTRIBUTE: principal_ids_json}
     await _set(call, change, foreign=parsed.allows_others(WRITING, call.account))
     return Response(204)
 
@@ -298,8 +298,8 @@ async def get_public_access_block(call: Call) -> Response:
     bucket = await _attributes(call)
     if public_access_block.ATTRIBUTE not in bucket:
         raise _missing(call, "NoSuchPublicAccessBlockConfiguration")
-    switches = zip(SWITCHES, block_of(bucket), strict=True)
-    elements = "".join(element(name, _flag(switch)) for name, switch in switches)
+    settings = zip(SWITCHES, block_of(bucket), strict=True)
+    elements = "".join(element(name, _flag(enabled)) for name, enabled in settings)
     return xml_response(document("PublicAccessBlockConfiguration", elements))
 
 

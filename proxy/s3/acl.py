@@ -70,12 +70,12 @@ def of_document(policy: Node, owner: str) -> Grants:
         S3Error: MalformedACLError, or AccessDenied if the document changes the owner.
         Refused: A grantee is invalid, as in `acl.grantee`.
     """
-    owner_node, listed = policy.one("Owner"), policy.one("AccessControlList")
-    if owner_node is None or listed is None or len(policy.children) != 2:
+    owner_node, list_node = policy.one("Owner"), policy.one("AccessControlList")
+    if owner_node is None or list_node is None or len(policy.children) != 2:
         raise S3Error("MalformedACLError")
     if owner_node.only("ID", "DisplayName").value("ID") != canonical_id(owner):
         raise S3Error("AccessDenied", "The owner of a bucket or an object cannot be changed.")
-    return acl.checked([_grant(node) for node in listed.children])
+    return acl.checked([_grant(node) for node in list_node.children])
 
 
 def _grant(node: Node) -> Grant:

@@ -171,7 +171,7 @@ class S3Api:
         self,
         store: Store,
         env: Env,
-        gate: Authenticator,
+        authenticator: Authenticator,
         *,
         region: str = "us-east-1",
         domains: Sequence[str] = ("localhost", "s3.localhost"),
@@ -182,7 +182,7 @@ class S3Api:
         self._cross_origin = cors_handlers.CrossOrigin(self._directory)
         self._quotas = Quotas(store)
         self._env = env
-        self._authenticator = gate
+        self._authenticator = authenticator
         self._region = region
         self._classes = classes
         self._domains = tuple(domain.lower() for domain in domains)
@@ -245,14 +245,14 @@ class S3Api:
             account = await self._claimed_account(request)
             return await self._cross_origin.preflight(request, self._target(request), account)
         message = Message(request.method, request.path, pairs, request.headers)
-        proven = await self._verify(message)
+        authenticated = await self._verify(message)
         headers: Mapping[bytes, bytes] = request.headers
-        if proven is None:
+        if authenticated is None:
             if request.method == "POST" and not request.query and post.is_form(headers):
                 return await self._form(request)
             verified, identity = sigv4.unsigned(headers), ANONYMOUS_IDENTITY
         else:
-            verified, identity = proven[0], proven[1].identity
+            verified, identity = authenticated[0], authenticated[1].identity
         if verified.signed.presigned:
             headers = with_query(headers, pairs)
         if control.is_control_request(request.path, request.headers):

@@ -298,10 +298,10 @@ def _requester(call: Call, context: Callable[[], ConditionValues]) -> AccessRequ
 
 
 def at_commit(
-    answers: Iterable[AuthorizationResult | None], check: Check | None = None
+    results: Iterable[AuthorizationResult | None], check: Check | None = None
 ) -> Check | None:
-    """Return a write condition that re-checks `answers` and then runs `check`."""
-    return with_reauthorization(answers, check, _denied)
+    """Return a write condition that re-checks `results` and then runs `check`."""
+    return with_reauthorization(results, check, _denied)
 
 
 def reauthorize(call: Call, record: ObjectRecord | None) -> None:
@@ -320,13 +320,13 @@ def check_acl_of_new(call: Call, attributes: Mapping[str, str]) -> None:
     if not call.authorizations:
         return  # The caller's role allows every action in this bucket.
     write, bucket = call.authorizations[0].request, call.settings
-    verdict = decide(write._replace(action="s3:PutObjectAcl"), bucket, attributes)
-    if verdict.allowed:
+    decision = decide(write._replace(action="s3:PutObjectAcl"), bucket, attributes)
+    if decision.allowed:
         return
     # A WRITE grantee sets the ACL of a new object as its owner. Anonymous uploads belong to the
     # bucket owner here, so the grant itself has to be checked.
     without_policy = {name: value for name, value in bucket.items() if name != policy.ATTRIBUTE}
-    if verdict.final or not write.principal.anonymous or not decide(write, without_policy).allowed:
+    if decision.final or not write.principal.anonymous or not decide(write, without_policy).allowed:
         raise _denied()
 
 
@@ -389,13 +389,13 @@ def _signature_conditions(call: Call, now_us: int) -> ConditionValues:
     Older presigned URLs and forms have no signing time, so conditions on the age are undecidable.
     """
     signed = call.verified.signed
-    is_link = b"authorization" not in call.headers
-    begun_s = None if is_link and not signed.presigned else parse_time(signed.timestamp)
-    age = UNKNOWN if begun_s is None else str(now_us // 1000 - begun_s * 1000)
+    is_query_auth = b"authorization" not in call.headers
+    signed_s = None if is_query_auth and not signed.presigned else parse_time(signed.timestamp)
+    age = UNKNOWN if signed_s is None else str(now_us // 1000 - signed_s * 1000)
     return {
         "s3:signatureversion": ("AWS4-HMAC-SHA256" if signed.scope.date else "AWS",),
         "s3:signatureage": (age,),
-        "s3:authtype": ("REST-QUERY-STRING" if is_link else "REST-HEADER",),
+        "s3:authtype": ("REST-QUERY-STRING" if is_query_auth else "REST-HEADER",),
     }
 
 

@@ -64,7 +64,7 @@ SETTINGS = {
 
 def check_name(name: str) -> None:
     """Raise InvalidBucketName unless a name follows S3's rules for new buckets."""
-    good = (
+    is_valid = (
         _NAME.match(name) is not None
         # Each label must be a valid DNS label.
         and not any(pair in name for pair in ("..", ".-", "-."))
@@ -72,7 +72,7 @@ def check_name(name: str) -> None:
         and not name.endswith(_RESERVED_ENDS)
         and not _is_address(name)
     )
-    if not good:
+    if not is_valid:
         raise S3Error("InvalidBucketName", fields=(("BucketName", name),))
 
 
@@ -134,7 +134,7 @@ async def create_bucket(call: Call) -> Response:
     if not call.identity.operator and not has_policies:
         raise S3Error("AccessDenied")
     check_name(call.bucket)
-    access_of_new = access.of_new_bucket(call.headers, call.account)
+    access_attributes = access.of_new_bucket(call.headers, call.account)
     change: dict[str, str | None] = {}
     if call.body.length != 0:
         change = await _configuration(call)
@@ -145,8 +145,8 @@ async def create_bucket(call: Call) -> Response:
             ATTRIBUTE: ENABLED,
         }
     if has_policies:
-        await _check_may_create(call, {**change, **access_of_new})
-    created = await _create(call, change, access_of_new)
+        await _check_may_create(call, {**change, **access_attributes})
+    created = await _create(call, change, access_attributes)
     if not await call.directory.claim(call.bucket, call.account) and created:
         await call.store.delete_container(call.account, call.bucket)
         raise S3Error("BucketAlreadyExists", fields=(("BucketName", call.bucket),))
@@ -166,7 +166,7 @@ async def _check_may_create(call: Call, settings: Mapping[str, str | None]) -> N
         await require_addressed(call, action)
 
 
-async def _create(call: Call, change: dict[str, str | None], access_of_new: dict[str, str]) -> bool:
+async def _create(call: Call, change: dict[str, str | None], access_attributes: dict[str, str]) -> bool:
     """Create the container and return True if it is new. An existing one is unchanged."""
     is_locking = object_lock.BUCKET in change
     try:
@@ -174,8 +174,8 @@ async def _create(call: Call, change: dict[str, str | None], access_of_new: dict
             call.account,
             call.bucket,
             policy=None,
-            change=change | access_of_new,
-            only_new=bool(change or access_of_new),
+            change=change | access_attributes,
+            only_new=bool(change or access_attributes),
         )
     except Conflict as error:
         if error.code != "ContainerExists":

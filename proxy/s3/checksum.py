@@ -126,10 +126,10 @@ def encode(digest: bytes) -> str:
 def check_value(algorithm: Algorithm, value: str) -> str:
     """Return `value` if it is a valid digest, or raise InvalidRequest."""
     try:
-        good = len(base64.b64decode(value, validate=True)) == algorithm.size
+        is_valid = len(base64.b64decode(value, validate=True)) == algorithm.size
     except (binascii.Error, ValueError):
-        good = False
-    if not good:
+        is_valid = False
+    if not is_valid:
         raise S3Error("InvalidRequest", f"Value for {algorithm.header} header is invalid.")
     return value
 
@@ -172,15 +172,15 @@ def requested_checksum(headers: Mapping[bytes, bytes]) -> RequestedChecksum | No
     """
     trailer = headers.get(b"x-amz-trailer")
     header_checksum = of_headers(headers)
-    announced = headers.get(b"x-amz-sdk-checksum-algorithm")
+    sdk_algorithm = headers.get(b"x-amz-sdk-checksum-algorithm")
     result = None
     if header_checksum is not None:
         algorithm, value = header_checksum
         result = RequestedChecksum(algorithm, check_value(algorithm, value), trailing=False)
     if trailer is not None:
         result = _trailing(trailer, result)
-    if announced is not None:
-        algorithm = algorithm_by_name(announced.decode("latin-1"))
+    if sdk_algorithm is not None:
+        algorithm = algorithm_by_name(sdk_algorithm.decode("latin-1"))
         if result is None:
             raise S3Error(
                 "InvalidRequest",

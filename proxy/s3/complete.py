@@ -65,11 +65,11 @@ async def complete_upload(call: Call) -> Response:
         elements_max=ELEMENTS_MAX,
         announced=False,
     )
-    claims = read_claims(node)
+    requested_parts = read_claims(node)
     upload_id = call.query.get("uploadId", "")
     try:
         upload_object = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))
-        completed = await _complete(call, upload_object, claims)
+        completed = await _complete(call, upload_object, requested_parts)
     except S3Error as error:
         if error.code != "NoSuchUpload" or not upload.is_id(upload_id):
             raise
@@ -77,7 +77,7 @@ async def complete_upload(call: Call) -> Response:
         if finished is None:
             raise
         completed = finished
-    if [(claim.number, claim.etag) for claim in claims] != [
+    if [(requested.number, requested.etag) for requested in requested_parts] != [
         (part.number, part.etag) for part in completed.record.parts
     ]:
         # The upload was already completed with different parts.
@@ -86,7 +86,7 @@ async def complete_upload(call: Call) -> Response:
 
 
 async def _complete(
-    call: Call, upload_object: StoredObject, claims: Sequence[Claim]
+    call: Call, upload_object: StoredObject, requested_parts: Sequence[Claim]
 ) -> StoredObject:
     """Run all completion steps.
 
@@ -101,7 +101,7 @@ async def _complete(
     remaining_rows = [row for row in rows if row.name in chosen]
     # If a chosen part is missing, the parts are being removed and the upload has ended.
     if completed is None and len(remaining_rows) == len(chosen):
-        parts = choose(claims, upload.current_or(remaining_rows, rows))
+        parts = choose(requested_parts, upload.current_or(remaining_rows, rows))
         draft = _draft(call, upload_object.record, parts)
         await call.remaining_quota(sum(part.size for part in parts))
         pieces = await _open_parts(call, parts)
@@ -128,7 +128,7 @@ def read_claims(node: Node) -> list[Claim]:
     Raises:
         S3Error: MalformedXML or InvalidPartOrder.
     """
-    claims = []
+    requested_parts = []
     for child in node.all("Part"):
         number = child.number("PartNumber")
         etag = child.value("ETag")
@@ -139,30 +139,30 @@ def read_claims(node: Node) -> list[Claim]:
             for algorithm in checksum.ALGORITHMS.values()
             if (value := child.value(algorithm.tag))
         ]
-        claims.append(Claim(number, etag.strip().strip('"'), values[0] if values else ""))
-    if not 1 <= len(claims) <= limits.MULTIPART_PARTS_MAX:
+        requested_parts.append(Claim(number, etag.strip().strip('"'), values[0] if values else ""))
+    if not 1 <= len(requested_parts) <= limits.MULTIPART_PARTS_MAX:
         raise S3Error("MalformedXML")
-    numbers = [claim.number for claim in claims]
+    numbers = [requested.number for requested in requested_parts]
     if any(later <= earlier for earlier, later in itertools.pairwise(numbers)):
         raise S3Error("InvalidPartOrder")
-    return claims
+    return requested_parts
 
 
-def choose(claims: Sequence[Claim], current: dict[int, list[Part]]) -> list[Part]:
+def choose(requested_parts: Sequence[Claim], current: dict[int, list[Part]]) -> list[Part]:
     """Return the stored parts that the client's list selects.
 
     Raises:
         S3Error: InvalidPart, EntityTooSmall or EntityTooLarge.
     """
     parts = []
-    for claim in claims:
+    for requested in requested_parts:
         part = next(
-            (candidate for candidate in current.get(claim.number, []) if _is(candidate, claim)),
+            (candidate for candidate in current.get(requested.number, []) if _is(candidate, requested)),
             None,
         )
         if part is None:
             raise S3Error(
-                "InvalidPart", fields=(("PartNumber", str(claim.number)), ("ETag", claim.etag))
+                "InvalidPart", fields=(("PartNumber", str(requested.number)), ("ETag", requested.etag))
             )
         parts.append(part)
     for part in parts[:-1]:
@@ -181,10 +181,10 @@ def choose(claims: Sequence[Claim], current: dict[int, list[Part]]) -> list[Part
     return parts
 
 
-def _is(part: Part, claim: Claim) -> bool:
+def _is(part: Part, requested: Claim) -> bool:
     """Return True if a stored part matches the client's entry."""
-    same = not (claim.checksum and part.checksum) or claim.checksum == part.checksum
-    return same and part.etag == claim.etag
+    same = not (requested.checksum and part.checksum) or requested.checksum == part.checksum
+    return same and part.etag == requested.etag
 
 
 def multipart_etag(parts: Sequence[Part]) -> str:
@@ -199,11 +199,11 @@ def _draft(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> Draft:
     Raise S3Error if the declared size or checksum does not match.
     """
     size = sum(part.size for part in parts)
-    announced = call.header(b"x-amz-mp-object-size")
-    if announced is not None and announced.strip() != str(size):
+    declared_size = call.header(b"x-amz-mp-object-size")
+    if declared_size is not None and declared_size.strip() != str(size):
         raise S3Error(
             "InvalidRequest",
-            f"The provided 'x-amz-mp-object-size' header value {announced} does not match "
+            f"The provided 'x-amz-mp-object-size' header value {declared_size} does not match "
             f"what was computed: {size}",
         )
     attributes = upload.final_attributes(record, call.query["uploadId"])
@@ -275,20 +275,20 @@ async def _enter(
     """
     condition = write_condition(call.headers)
     if condition is not None:
-        now = await _current(call)
-        current = None if now is None else now.record
+        current_object = await _current(call)
+        current = None if current_object is None else current_object.record
         reauthorize(call, current)
         condition.check(current)
     chosen = ",".join(part.token for part in parts)
     previous_request = upload_object.record.attributes.get(upload.REQUEST, "")
-    given_up = previous_request if forgotten else ""
+    abandoned_request = previous_request if forgotten else ""
     if previous_request and upload_object.record.attributes[upload.CHOSEN] != chosen:
-        given_up, forgotten = previous_request, not await _cancel_previous(call, previous_request)
+        abandoned_request, forgotten = previous_request, not await _cancel_previous(call, previous_request)
     request = (await call.store.new_request(call.where)).hex()
     completion = upload.Completion(chosen, request, forgotten)
     try:
         return await call.store.update_object(
-            upload_object.where, lambda record: upload.completing(record, completion, given_up)
+            upload_object.where, lambda record: upload.completing(record, completion, abandoned_request)
         )
     except NotFound as error:
         if error.code != "NoSuchObject":

@@ -74,11 +74,11 @@ async def tag(call: Call, pairs: Pairs) -> Response:
 
 async def untag(call: Call, pairs: Pairs) -> Response:
     """Handle UntagResource. Unknown keys are ignored."""
-    gone = {value for name, value in pairs if name == "tagKeys"}
-    if not gone:
+    removed_keys = {value for name, value in pairs if name == "tagKeys"}
+    if not removed_keys:
         raise invalid_argument("tagKeys", "", "At least one tag key must be specified.")
     tags = tagging.decoded(await _load_tags(call))
-    await _save_tags(call, {key: value for key, value in tags if key not in gone})
+    await _save_tags(call, {key: value for key, value in tags if key not in removed_keys})
     return Response(204)
 
 

@@ -94,13 +94,13 @@ async def open_copy_source(call: Call) -> Source:
 
 
 async def with_source(
-    call: Call, work: Callable[[Source], Awaitable[StoredObject]]
+    call: Call, copy: Callable[[Source], Awaitable[StoredObject]]
 ) -> StoredObject:
-    """Run `work` on the source, and retry if the source is replaced meanwhile."""
+    """Run `copy` on the source, and retry if the source is replaced meanwhile."""
     for _ in range(TRIES_MAX):
         source = await open_copy_source(call)
         try:
-            return await work(source)
+            return await copy(source)
         except PreconditionFailed as error:
             if error.code != "SourceChanged":
                 raise
@@ -117,20 +117,20 @@ async def copy_object(call: Call) -> Response:
     replace = _directive(call, b"x-amz-metadata-directive") == REPLACE
     replace_tags = _directive(call, b"x-amz-tagging-directive") == REPLACE
     new = metadata.attributes(headers, tags=replace_tags)
-    new_only = access.of_new_object(call, headers) | await lock_enforcement.requested_lock(call)
+    initial_attributes = access.of_new_object(call, headers) | await lock_enforcement.requested_lock(call)
     algorithm_name = call.header(b"x-amz-checksum-algorithm")
     algorithm = None if algorithm_name is None else checksum.algorithm_by_name(algorithm_name)
 
-    copied: list[tuple[str, str]] = []
+    source_version_headers: list[tuple[str, str]] = []
 
     async def work(source: Source) -> StoredObject:
-        copied[:] = source_headers(source)
+        source_version_headers[:] = source_headers(source)
         _check_source(call, source, changes=replace or _changes(call, algorithm))
         if not replace_tags:
             await _allow_tags(call, source)
         attributes = _attributes(source, new, replace=replace, replace_tags=replace_tags)
-        kind = metadata.content_type(headers) if replace else source.record.content_type
-        return await _store(call, source, Draft(kind, attributes | new_only), algorithm)
+        content_type = metadata.content_type(headers) if replace else source.record.content_type
+        return await _store(call, source, Draft(content_type, attributes | initial_attributes), algorithm)
 
     new_object = await with_source(call, work)
     return xml_response(
@@ -142,7 +142,7 @@ async def copy_object(call: Call) -> Response:
         ),
         [
             *headers_of(call, new_object.record),
-            *copied,
+            *source_version_headers,
             *encryption.response_headers(call.store, new_object.record),
             *expiration_of(call.settings, call.key, new_object.record),
         ],
@@ -203,11 +203,11 @@ def _changes(call: Call, algorithm: Algorithm | None) -> bool:
 
     That includes restoring an old version and applying the bucket's default encryption.
     """
-    is_old = b"?versionId=" in call.headers.get(b"x-amz-copy-source", b"")
+    names_version = b"?versionId=" in call.headers.get(b"x-amz-copy-source", b"")
     changing = (storage_class.HEADER.encode(), metadata.REDIRECT_HEADER.encode())
-    is_told = encryption.is_requested(call) or any(name in call.headers for name in changing)
-    is_bound = default_of(call.location.attributes) is not None
-    return is_old or is_told or is_bound or algorithm is not None
+    has_change_headers = encryption.is_requested(call) or any(name in call.headers for name in changing)
+    has_default_encryption = default_of(call.location.attributes) is not None
+    return names_version or has_change_headers or has_default_encryption or algorithm is not None
 
 
 def _directive(call: Call, name: bytes) -> str:
@@ -265,10 +265,10 @@ async def _store(
         return await call.store.copy_object(
             source.stored_object, call.where, draft, check=check, policy=policy
         )
-    is_itself = (
+    is_self_copy = (
         source.stored_object.where == call.where and source.stored_object.record.versions is None
     )
-    holds = unchanged(source.stored_object.record, check) if is_itself else check
+    write_check = unchanged(source.stored_object.record, check) if is_self_copy else check
     final = draft
 
     def finish(digest: BodyDigest) -> Draft:
@@ -277,7 +277,7 @@ async def _store(
         return final
 
     body = source.read(0, source.size)
-    return await call.store.put_object(call.where, body, finish, check=holds, policy=policy or "")
+    return await call.store.put_object(call.where, body, finish, check=write_check, policy=policy or "")
 
 
 async def checksum_of(

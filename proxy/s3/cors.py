@@ -62,12 +62,12 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
                 return "*" if pattern == "*" else origin
         return ""
 
-    def allows_request(self, question: CorsRequest) -> bool:
+    def allows_request(self, request: CorsRequest) -> bool:
         """Return True if the rule allows the request's origin, method and headers."""
-        if question.method not in self.methods or not self.allowed_origin(question.origin):
+        if request.method not in self.methods or not self.allowed_origin(request.origin):
             return False
         allowed = [pattern.lower() for pattern in self.headers]
-        return all(any(_matches(pattern, name) for pattern in allowed) for name in question.headers)
+        return all(any(_matches(pattern, name) for pattern in allowed) for name in request.headers)
 
 
 def parse_request(method: str, headers: Mapping[bytes, bytes]) -> CorsRequest | None:
@@ -88,20 +88,20 @@ def parse_request(method: str, headers: Mapping[bytes, bytes]) -> CorsRequest | 
     )
 
 
-def response_headers(rules: Sequence[Rule], question: CorsRequest) -> list[tuple[str, str]] | None:
+def response_headers(rules: Sequence[Rule], request: CorsRequest) -> list[tuple[str, str]] | None:
     """Return the CORS response headers of the first matching rule, or None."""
-    if len(question.headers) > REQUESTED_HEADERS_MAX:
+    if len(request.headers) > REQUESTED_HEADERS_MAX:
         return None
-    rule = next((rule for rule in rules if rule.allows_request(question)), None)
+    rule = next((rule for rule in rules if rule.allows_request(request)), None)
     if rule is None:
         return None
-    origin = rule.allowed_origin(question.origin)
+    origin = rule.allowed_origin(request.origin)
     response_headers = [
         ("Access-Control-Allow-Origin", origin),
         ("Access-Control-Allow-Methods", ", ".join(rule.methods)),
     ]
-    if question.headers:
-        response_headers.append(("Access-Control-Allow-Headers", ", ".join(question.headers)))
+    if request.headers:
+        response_headers.append(("Access-Control-Allow-Headers", ", ".join(request.headers)))
     if rule.exposed:
         response_headers.append(("Access-Control-Expose-Headers", ", ".join(rule.exposed)))
     if rule.max_age_s is not None:

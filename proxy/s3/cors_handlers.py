@@ -42,44 +42,44 @@ class CrossOrigin:
 
     async def preflight(self, request: Request, target: Target, account: str) -> Response:
         """Handle a preflight request. Raise AccessForbidden or BadRequest to reject it."""
-        question = cors.parse_request(request.method, request.headers)
-        if question is None:
+        cors_request = cors.parse_request(request.method, request.headers)
+        if cors_request is None:
             raise S3Error("BadRequest", "Insufficient information. Origin request header needed.")
         is_complete = b"access-control-request-method" in request.headers
         rules = await self._rules(target.bucket, account)
-        if is_complete and self._is_open(request.query, question.origin, rules):
+        if is_complete and self._is_open(request.query, cors_request.origin, rules):
             response = any_origin.preflight(request)
             response.headers.append(any_origin.ORIGIN)
             return response
         if not target.bucket:
-            about = (("Method", "OPTIONS"), ("ResourceType", "BUCKET"))
-            raise S3Error("AccessForbidden", "CORSResponse: Bucket not found", fields=about)
-        about = (("Method", question.method), ("ResourceType", target.level.upper()))
+            error_fields = (("Method", "OPTIONS"), ("ResourceType", "BUCKET"))
+            raise S3Error("AccessForbidden", "CORSResponse: Bucket not found", fields=error_fields)
+        error_fields = (("Method", cors_request.method), ("ResourceType", target.level.upper()))
         if not rules:
-            raise S3Error("AccessForbidden", fields=about)
+            raise S3Error("AccessForbidden", fields=error_fields)
         if not is_complete:
             raise S3Error("BadRequest", "Invalid Access-Control-Request-Method: null")
-        headers = cors.response_headers(rules, question)
+        headers = cors.response_headers(rules, cors_request)
         if headers is None:
-            raise S3Error("AccessForbidden", NOT_ALLOWED, fields=about)
+            raise S3Error("AccessForbidden", NOT_ALLOWED, fields=error_fields)
         return Response(200, headers)
 
     async def headers(
         self, request: Request, target: Target, account: str
     ) -> Sequence[tuple[str, str]]:
         """Return the CORS headers for a response of any status. This never raises."""
-        question = cors.parse_request(request.method, request.headers)
-        if question is None:
+        cors_request = cors.parse_request(request.method, request.headers)
+        if cors_request is None:
             return ()
         try:
             rules = await self._rules(target.bucket, account)
         except RingstackError:
             return ()
-        if self._is_open(request.query, question.origin, rules):
+        if self._is_open(request.query, cors_request.origin, rules):
             return any_origin.ANSWER
         if not rules:
             return ()
-        return cors.response_headers(rules, question) or (cors.VARY,)
+        return cors.response_headers(rules, cors_request) or (cors.VARY,)
 
     async def _rules(self, bucket: str, account: str) -> Sequence[cors.Rule]:
         """Return the rules of the bucket that the name resolves to for the signer."""

@@ -102,8 +102,8 @@ async def _delete_key(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
             version_id = parse_version_id(entry.version) if entry.version else None
             check = await _authorize(call, entry, version_id)
             if version_id is None:
-                gone = await delete_object_or_version(call, entry.key, None, check)
-                outcomes[index] = Outcome(entry, None, gone)
+                deleted = await delete_object_or_version(call, entry.key, None, check)
+                outcomes[index] = Outcome(entry, None, deleted)
             else:
                 batch[index] = VersionDelete(version_id, check, wants_bypass(call))
         except RingstackError as error:
@@ -111,8 +111,8 @@ async def _delete_key(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
     results = await _delete_versions(call, entries[0].key, list(batch.values()))
     for (index, request), result in zip(batch.items(), results, strict=True):
         if not isinstance(result, RingstackError):
-            gone = DeleteResult(request.version_id, result.is_marker)
-            outcomes[index] = Outcome(entries[index], None, gone)
+            deleted = DeleteResult(request.version_id, result.is_marker)
+            outcomes[index] = Outcome(entries[index], None, deleted)
         elif result.code == "NoSuchVersion":  # Deleting a missing version succeeds.
             outcomes[index] = Outcome(entries[index], None, DeleteResult(request.version_id))
         else:
@@ -144,12 +144,12 @@ async def _authorize(call: Call, entry: Entry, version_id: bytes | None) -> Chec
     if condition is not None and condition.match is not None:
         values = write_context({b"if-match": condition.match.encode()}, creates_object=None)
     target = Snapshot(call.store, call.name_of(entry.key), version_id)
-    answers = [await require(call, action, call.location, target, values) for action in actions]
-    return at_commit(answers, None if condition is None else condition.check)
+    results = [await require(call, action, call.location, target, values) for action in actions]
+    return at_commit(results, None if condition is None else condition.check)
 
 
 def _render(outcome: Outcome, *, quiet: bool) -> str:
-    entry, error, gone = outcome
+    entry, error, deleted = outcome
     key = element("Key", entry.key)
     if entry.version:
         key += element("VersionId", entry.version)
@@ -157,7 +157,7 @@ def _render(outcome: Outcome, *, quiet: bool) -> str:
         return (
             f"<Error>{key}{element('Code', error.code)}{element('Message', error.message)}</Error>"
         )
-    if gone.is_marker and gone.version_id is not None:
+    if deleted.is_marker and deleted.version_id is not None:
         key += element("DeleteMarker", "true")
-        key += element("DeleteMarkerVersionId", format_version_id(gone.version_id))
+        key += element("DeleteMarkerVersionId", format_version_id(deleted.version_id))
     return "" if quiet else f"<Deleted>{key}</Deleted>"

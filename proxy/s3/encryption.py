@@ -148,34 +148,34 @@ def _context(text: str) -> str:
     return text
 
 
-def _customer_key(headers: Mapping[bytes, bytes], start: str, *, needs_md5: bool) -> bytes:
+def _customer_key(headers: Mapping[bytes, bytes], prefix: str, *, needs_md5: bool) -> bytes:
     """Return the 32-byte customer key from the headers, or empty bytes if absent.
 
     Raises:
         S3Error: InvalidArgument or InvalidEncryptionAlgorithmError.
     """
-    algorithm, key, md5 = (_text(headers, start + field) for field in _FIELDS)
+    algorithm, key, md5 = (_text(headers, prefix + field) for field in _FIELDS)
     if algorithm is None and key is None and md5 is None:
         return b""
     if algorithm is None:
-        raise _bad(start + "algorithm", "provide a valid encryption algorithm.")
+        raise _bad(prefix + "algorithm", "provide a valid encryption algorithm.")
     if algorithm != AES256:
         raise S3Error("InvalidEncryptionAlgorithmError")
     if not key:
-        raise _bad(start + "key", "provide an appropriate secret key.")
+        raise _bad(prefix + "key", "provide an appropriate secret key.")
     if md5 is None and needs_md5:
-        raise _bad(start + "key-MD5", "provide the client calculated MD5 of the secret key.")
+        raise _bad(prefix + "key-MD5", "provide the client calculated MD5 of the secret key.")
     try:
         secret = base64.b64decode(key, validate=True)
     except (binascii.Error, ValueError):
         secret = b""
     if len(secret) != KEY_BYTES:
         raise invalid_argument(
-            start + "key", "", "The secret key was invalid for the specified algorithm."
+            prefix + "key", "", "The secret key was invalid for the specified algorithm."
         )
     if md5 is not None and not hmac.compare_digest(md5.encode(), key_md5(secret).encode()):
         raise invalid_argument(
-            start + "key-MD5",
+            prefix + "key-MD5",
             md5,
             "The calculated MD5 hash of the key did not match the hash that was provided.",
         )
@@ -207,10 +207,10 @@ async def check_source(call: Call, source: StoredObject) -> None:
 
     A missing or superfluous key causes InvalidRequest, and a wrong key causes AccessDenied.
     """
-    sealed = envelope_of(source.record.attributes)
+    envelope = envelope_of(source.record.attributes)
     store = call.store
     key = store.sse_parameters.read_key if isinstance(store, EncryptedStore) else b""
-    if sealed is None or sealed.kind != CUSTOMER:
+    if envelope is None or envelope.kind != CUSTOMER:
         if key:
             raise S3Error(
                 "InvalidRequest", "The encryption parameters are not applicable to this object."
@@ -227,15 +227,15 @@ async def enter_upload(call: Call, upload: StoredObject, number: int) -> None:
     Raise InvalidRequest if the request's key differs from the upload's.
     """
     store = call.store
-    sealed = envelope_of(upload.record.attributes)
+    envelope = envelope_of(upload.record.attributes)
     has_key = isinstance(store, EncryptedStore) and store.sse_parameters.method is not None
-    if sealed is not None and sealed.kind == CUSTOMER and not has_key:
+    if envelope is not None and envelope.kind == CUSTOMER and not has_key:
         raise S3Error(
             "InvalidRequest",
             "The multipart upload initiate requested encryption. Subsequent part requests "
             "must include the appropriate encryption parameters.",
         )
-    if has_key and (sealed is None or sealed.kind != CUSTOMER):
+    if has_key and (envelope is None or envelope.kind != CUSTOMER):
         raise S3Error(
             "InvalidRequest",
             "The multipart upload initiate did not request encryption. Please resend the "
@@ -253,22 +253,22 @@ async def enter_upload(call: Call, upload: StoredObject, number: int) -> None:
 
 def response_headers(store: Store, record: ObjectRecord) -> list[tuple[str, str]]:
     """Return an object's encryption response headers. `store` is the request's view."""
-    sealed = envelope_of(record.attributes)
-    if sealed is None:
+    envelope = envelope_of(record.attributes)
+    if envelope is None:
         return []
     parameters = store.sse_parameters if isinstance(store, EncryptedStore) else SseParameters()
-    if sealed.kind == CUSTOMER:
+    if envelope.kind == CUSTOMER:
         key = parameters.read_key if parameters.method is None else parameters.method.customer_key
         headers = [(_CUSTOMER + "algorithm", AES256)]
         return [*headers, (_CUSTOMER + "key-MD5", key_md5(key))] if key else headers
-    headers = [(SSE, sealed.kind)]
-    if sealed.kind == KMS:
-        headers.append((_KEY_ID, sealed.key_id or "default"))
-        if sealed.bucket_key:
+    headers = [(SSE, envelope.kind)]
+    if envelope.kind == KMS:
+        headers.append((_KEY_ID, envelope.key_id or "default"))
+        if envelope.bucket_key:
             headers.append((_BUCKET_KEY, "true"))
         # The context is returned only for writes.
-        if sealed.context and parameters.method is not None:
-            headers.append((_CONTEXT, sealed.context))
+        if envelope.context and parameters.method is not None:
+            headers.append((_CONTEXT, envelope.context))
     return headers
 
 
@@ -291,8 +291,8 @@ async def update_object_encryption(call: Call) -> Response:
     for _ in range(TRIES_MAX):
         record = (await store.get_object(call.where, version_id=version_id)).record
         reauthorize(call, record)
-        sealed = envelope_of(record.attributes)
-        if sealed is None or sealed.kind == CUSTOMER:
+        envelope = envelope_of(record.attributes)
+        if envelope is None or envelope.kind == CUSTOMER:
             raise S3Error("InvalidRequest", _UNSUPPORTED_SOURCE)
         try:
             await store.rewrap(call.where, method, version_id=version_id, check=check)
@@ -335,7 +335,7 @@ async def get_bucket_encryption(call: Call) -> Response:
         )
     key = optional("KMSMasterKeyID", rule.key_id)
     types = [(CUSTOMER, rule.blocks_customer_keys), (NOTHING, rule.blocks_none)]
-    blocked = "".join(element("EncryptionType", name) for name, is_told in types if is_told)
+    blocked = "".join(element("EncryptionType", name) for name, is_listed in types if is_listed)
     return xml_response(
         document(
             "ServerSideEncryptionConfiguration",

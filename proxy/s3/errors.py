@@ -270,9 +270,9 @@ class S3Error(Refused):
         status: int = 0,
         headers: Sequence[tuple[str, str]] = (),
     ) -> None:
-        known_status, known_message = MESSAGES[code]
-        super().__init__(code, message or known_message)
-        self.status = status or known_status
+        default_status, default_message = MESSAGES[code]
+        super().__init__(code, message or default_message)
+        self.status = status or default_status
         self.fields = fields
         self.headers = headers
 

@@ -120,16 +120,16 @@ class Expiration:
         self._missed = False  # An action in the current bucket failed and must be retried.
 
     async def run_forever(
-        self, is_ours: Callable[[], bool], now_us: Callable[[], Awaitable[int]]
+        self, is_responsible: Callable[[], bool], now_us: Callable[[], Awaitable[int]]
     ) -> None:
-        """Run passes periodically while `is_ours` returns True.
+        """Run passes periodically while `is_responsible` returns True.
 
         `now_us` is a clock that is never ahead.
         """
         pause_s = min(POLL_S, self._day_us / SECOND_US / 2)
         while True:
             await asyncio.sleep(pause_s * (0.75 + 0.5 * self._env.random()))
-            if not is_ours():
+            if not is_responsible():
                 continue
             try:
                 counts = await self.one_pass(await now_us())
@@ -172,15 +172,15 @@ class Expiration:
     async def _process_bucket(self, account: str, bucket: str, now_us: int) -> Counts:
         where = _marker_name(account, bucket)
         try:
-            note_record = (await self._store.get_object(where)).record
+            registration = (await self._store.get_object(where)).record
         except NotFound:
             return Counts()
-        progress, mark = note_record.attributes, note_record.etag
+        progress, etag = registration.attributes, registration.etag
         if now_us // self._day_us == int(progress.get(DONE, "0")) // self._day_us:
             return Counts()
         self._missed = False
         counts, marker = Counts(), progress.get(POSITION, "")
-        begun = progress.get(STARTED, "0") if marker else str(now_us)
+        started = progress.get(STARTED, "0") if marker else str(now_us)
         for space in (OBJECTS, VERSIONS, UPLOADS):
             while True:
                 rules = await self._rules(account, bucket)
@@ -190,15 +190,15 @@ class Expiration:
                 page, more = await self._page(account, bucket, space, marker, rules)
                 counts += await self._end(account, bucket, space, page, rules, now_us)
                 if self._missed:
-                    begun = "0"  # This forces another pass.
+                    started = "0"  # This forces another pass.
                 if not more:
                     break
                 marker = page[-1].name
                 # The other spaces restart from the beginning after a crash.
                 if space == OBJECTS:
-                    await self._remember(where, mark, {POSITION: marker, STARTED: begun})
+                    await self._remember(where, etag, {POSITION: marker, STARTED: started})
             marker = ""
-        await self._remember(where, mark, {POSITION: "", DONE: begun})
+        await self._remember(where, etag, {POSITION: "", DONE: started})
         return counts
 
     async def _rules(self, account: str, bucket: str) -> tuple[Rule, ...]:
@@ -223,11 +223,11 @@ class Expiration:
             if await self._rules(account, bucket):
                 await register_bucket(self._env, self._store, account, bucket)
 
-    async def _remember(self, where: ObjectName, mark: str, change: dict[str, str]) -> None:
+    async def _remember(self, where: ObjectName, etag: str, change: dict[str, str]) -> None:
         """Save progress in a registration, unless new rules have replaced the registration."""
 
         def noted(record: ObjectRecord) -> Draft:
-            if record.etag != mark:
+            if record.etag != etag:
                 raise PreconditionFailed("NewNote", "the rules have changed")
             return Draft(record.content_type, record.attributes | change, etag=record.etag)
 
@@ -279,11 +279,11 @@ class Expiration:
     ) -> Counts:
         enabled = [rule for rule in rules if rule.enabled]
         if space == UPLOADS:
-            left = [row for row in page if self._is_abandoned(row, enabled, now_us)]
-            ended = await each(
-                left, lambda row: self._abort(account, bucket, row, now_us), at_once=CONCURRENCY
+            abandoned = [row for row in page if self._is_abandoned(row, enabled, now_us)]
+            results = await each(
+                abandoned, lambda row: self._abort(account, bucket, row, now_us), at_once=CONCURRENCY
             )
-            counts = Counts(uploads=sum(ended))
+            counts = Counts(uploads=sum(results))
         elif space == VERSIONS:
             pruned = await each(
                 [row.name for row in page],
@@ -293,23 +293,23 @@ class Expiration:
             counts = sum(pruned, Counts())
         else:
             due = [row.name for row in page if self._is_due(row, enabled, now_us)]
-            ended = await each(
+            results = await each(
                 due,
                 lambda name: self._delete(account, bucket, name, now_us),
                 at_once=CONCURRENCY,
             )
-            gone = {name for name, is_gone in zip(due, ended, strict=True) if is_gone}
+            deleted = {name for name, is_gone in zip(due, results, strict=True) if is_gone}
             movable = [
                 row.name
                 for row in page
-                if row.name not in gone and self._is_movable(row, enabled, now_us)
+                if row.name not in deleted and self._is_movable(row, enabled, now_us)
             ]
             moved = await each(
                 movable,
                 lambda name: self._move(account, bucket, name, now_us),
                 at_once=MOVE_CONCURRENCY,
             )
-            counts = Counts(objects=sum(ended), moved=sum(moved))
+            counts = Counts(objects=sum(results), moved=sum(moved))
         self.done += counts
         return counts
 
@@ -357,8 +357,8 @@ class Expiration:
             for rule in rules
             if rule.transitions and rule.covers(row.name, summary.size)
         )
-        now = summary.storage_class or storage_class.STANDARD
-        return bool(storage_class.onward(now, chain.from_iterable(due_classes)))
+        current_class = summary.storage_class or storage_class.STANDARD
+        return bool(storage_class.onward(current_class, chain.from_iterable(due_classes)))
 
     async def _move(self, account: str, bucket: str, key: str, now_us: int) -> bool:
         """Move an object to the class that the rules require, and return True if moved."""
@@ -371,8 +371,8 @@ class Expiration:
                 for rule in rules
                 if rule.transitions and rule.applies_to(key, record)
             )
-            now = storage_class.class_of(record.attributes)
-            return storage_class.onward(now, chain.from_iterable(names))
+            current_class = storage_class.class_of(record.attributes)
+            return storage_class.onward(current_class, chain.from_iterable(names))
 
         try:
             record = (await self._store.get_object(where)).record
@@ -424,13 +424,13 @@ class Expiration:
             return lifecycle.expired_versions(rules, key, versions, now_us, self._day_us)
 
         try:
-            gone = await self._store.prune_versions(where, choose)
+            pruned = await self._store.prune_versions(where, choose)
         except (NotFound, Conflict):
             return Counts()
         except RingstackError as error:
             self._miss(bucket, key, error)
             return Counts()
-        ids = {version.version_id for version in gone}
+        ids = {version.version_id for version in pruned}
         count = 0
         for version, name in lifecycle.moved(rules, key, all_versions, now_us, self._day_us):
             if version.version_id in ids:
@@ -442,7 +442,7 @@ class Expiration:
 
             await self._throttle(version.body_size)
             count += await self._put_into(where, name, target_class, version.version_id)
-        return Counts(versions=len(gone), moved=count)
+        return Counts(versions=len(pruned), moved=count)
 
     def _miss(self, bucket: str, key: str, error: RingstackError) -> bool:
         """Log a failure and schedule a retry, without blocking other objects."""
@@ -460,12 +460,12 @@ class Expiration:
         key, _ = upload.split_name(row.name)
         if row.summary is None:
             return False
-        ends = (
+        deadlines = (
             rule.abort_us(row.summary.modified_us, self._day_us)
             for rule in rules
             if key.startswith(rule.prefix)
         )
-        return any(end_us is not None and end_us <= now_us for end_us in ends)
+        return any(end_us is not None and end_us <= now_us for end_us in deadlines)
 
     async def _abort(self, account: str, bucket: str, row: ObjectRow, now_us: int) -> bool:
         """Abort an upload as its owner if a rule still requires it. Return True if done."""
@@ -473,13 +473,13 @@ class Expiration:
         if not self._is_abandoned(row, rules, now_us):
             return False
         key, upload_id = upload.split_name(row.name)
-        nobody = cast("Verified", None)  # No body is read, so no signature is needed.
+        no_signature = cast("Verified", None)  # No body is read, so no signature is needed.
         call = Call(
             self._store,
             self._env,
             Target(bucket, key),
             identity=Identity("lifecycle", account),
-            verified=nobody,
+            verified=no_signature,
             quotas=self._quotas,
         )
         call.query = {"uploadId": upload_id}

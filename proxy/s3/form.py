@@ -109,13 +109,13 @@ class Form:
         if not separator:
             return False
         message = Message()
-        kind = ""
+        content_type = ""
         for line in head.split(b"\r\n"):
             name, colon, value = line.decode("utf-8", "replace").partition(":")
             if colon and name.strip().lower() == "content-disposition":
                 message["content-disposition"] = _few_parameters(value.strip())
             elif colon and name.strip().lower() == "content-type":
-                kind = value.strip()
+                content_type = value.strip()
         name = _parameter(message, "name")
         if not name:
             raise S3Error("MalformedPOSTRequest")
@@ -124,7 +124,7 @@ class Form:
         if self._name == "file":
             self.in_file = True
             self.filename = _parameter(message, "filename").replace("\\", "/").rpartition("/")[2]
-            self.file_type = kind
+            self.file_type = content_type
             self._buffer = tail
             self._state = FILE
             return False  # Let the caller inspect the fields first.

@@ -98,9 +98,9 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
             return self.date_us
         return _after(modified_us, self.days, day_us) if self.days else None
 
-    def abort_us(self, begun_us: int, day_us: int = DAY_US) -> int | None:
-        """Return the abort time of an upload started at `begun_us`, or None for never."""
-        return _after(begun_us, self.abort_days, day_us) if self.abort_days else None
+    def abort_us(self, started_us: int, day_us: int = DAY_US) -> int | None:
+        """Return the abort time of an upload started at `started_us`, or None for never."""
+        return _after(started_us, self.abort_days, day_us) if self.abort_days else None
 
     def classes_of(self, size: int, modified_us: int, now_us: int, day_us: int) -> set[str]:
         """Return the storage classes of the transitions due for a matching object."""
@@ -114,18 +114,18 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
         self, versions: Sequence[ObjectRecord], number: int, now_us: int, day_us: int
     ) -> set[str]:
         """Return the storage classes due for noncurrent version `number` (newest first)."""
-        followed_us = versions[number - 1].modified_us
+        noncurrent_since_us = versions[number - 1].modified_us
         return {
             transition.storage_class
             for transition in self.noncurrent_transitions
             if number > transition.kept
             and self._moves(versions[number].size)
-            and transition.is_due(followed_us, now_us, day_us)
+            and transition.is_due(noncurrent_since_us, now_us, day_us)
         }
 
     def _moves(self, size: int) -> bool:
-        is_about_sizes = (self.larger_than, self.smaller_than) != (None, None)
-        return is_about_sizes or size >= MOVED_BYTES_MIN
+        has_size_filter = (self.larger_than, self.smaller_than) != (None, None)
+        return has_size_filter or size >= MOVED_BYTES_MIN
 
     def ends_version(
         self, key: str, versions: Sequence[ObjectRecord], number: int, now_us: int, day_us: int
@@ -133,8 +133,8 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return True if the rule expires noncurrent version `number` (newest first)."""
         if not self.noncurrent_days or number <= self.noncurrent_kept:
             return False
-        followed_us = versions[number - 1].modified_us
-        is_due = _after(followed_us, self.noncurrent_days, day_us) <= now_us
+        noncurrent_since_us = versions[number - 1].modified_us
+        is_due = _after(noncurrent_since_us, self.noncurrent_days, day_us) <= now_us
         return is_due and self.applies_to(key, versions[number])
 
     def ends_marker(self, key: str, marker: ObjectRecord, now_us: int, day_us: int) -> bool:
@@ -153,18 +153,18 @@ def expired_versions(
     The delete marker is included if nothing else would remain and a rule removes it. Object locks
     are evaluated with the same clock, which does not jump.
     """
-    ended = [
+    expired = [
         version
         for number, version in enumerate(versions)
         if number
         and not object_lock.is_locked(version.attributes, now_us)
         and any(rule.ends_version(key, versions, number, now_us, day_us) for rule in rules)
     ]
-    if versions and versions[0].is_marker and len(ended) == len(versions) - 1:
+    if versions and versions[0].is_marker and len(expired) == len(versions) - 1:
         marker = versions[0]
         if any(rule.ends_marker(key, marker, now_us, day_us) for rule in rules):
-            ended.append(marker)
-    return ended
+            expired.append(marker)
+    return expired
 
 
 def moved(
@@ -209,16 +209,16 @@ def expiration_of(
     """
     if ATTRIBUTE not in bucket:
         return []
-    ends = [
+    deadlines = [
         (end_us, rule.id)
         for rule in rules_of(bucket)
         if rule.enabled and rule.applies_to(key, record)
         for end_us in [rule.end_us(record.modified_us)]
         if end_us is not None
     ]
-    if not ends:
+    if not deadlines:
         return []
-    end_us, rule_id = min(ends)
+    end_us, rule_id = min(deadlines)
     date = formatdate(end_us // SECOND_US, usegmt=True)
     return [("x-amz-expiration", f'expiry-date="{date}", rule-id="{quote(rule_id, safe=" ")}"')]
 
@@ -230,16 +230,16 @@ def abortion_of(bucket: Mapping[str, str], key: str, now_us: int) -> list[tuple[
     """
     if ATTRIBUTE not in bucket:
         return []
-    ends = [
+    deadlines = [
         (end_us, rule.id)
         for rule in rules_of(bucket)
         if rule.enabled and key.startswith(rule.prefix)
         for end_us in [rule.abort_us(now_us)]
         if end_us is not None
     ]
-    if not ends:
+    if not deadlines:
         return []
-    end_us, rule_id = min(ends)
+    end_us, rule_id = min(deadlines)
     date = formatdate(end_us // SECOND_US, usegmt=True)
     return [("x-amz-abort-date", date), ("x-amz-abort-rule-id", quote(rule_id, safe=" "))]
 

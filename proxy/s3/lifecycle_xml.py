@@ -74,8 +74,8 @@ def _rule(node: Node, new_id: str) -> Rule:
     prefix, condition = _prefix(node), node.one("Filter")
     if (prefix is None) == (condition is None):
         raise S3Error("MalformedXML")
-    chosen = _Filter(prefix or "") if condition is None else _filter(condition)
-    if len(chosen.prefix) > PREFIX_CHARS_MAX:
+    rule_filter = _Filter(prefix or "") if condition is None else _filter(condition)
+    if len(rule_filter.prefix) > PREFIX_CHARS_MAX:
         raise S3Error("InvalidRequest", "The maximum size of a prefix is 1024.")
     if not any(child.name in ACTIONS for child in node.children):
         text = "At least one action needs to be specified in a rule."
@@ -83,8 +83,8 @@ def _rule(node: Node, new_id: str) -> Rule:
     rule = Rule(
         name,
         status == "Enabled",
-        **chosen._asdict(),
-        abort_days=_abort(node, chosen),
+        **rule_filter._asdict(),
+        abort_days=_abort(node, rule_filter),
         plain=condition is None,
     )
     rule = _with_noncurrent(_with_expiration(rule, node.one("Expiration")), node)
@@ -109,10 +109,10 @@ def _filter(node: Node) -> _Filter:
     # A filter with bare text would match every object.
     if len(node.children) > 1 or node.text.strip():
         raise S3Error("MalformedXML")
-    both = node.one("And")
-    if both is not None and len(both.children) < 2:
+    and_node = node.one("And")
+    if and_node is not None and len(and_node.children) < 2:
         raise S3Error("MalformedXML")
-    source = node if both is None else both
+    source = node if and_node is None else and_node
     allowed_elements = {"Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"}
     if any(child.name not in allowed_elements for child in source.children):
         raise S3Error("MalformedXML")
@@ -122,24 +122,24 @@ def _filter(node: Node) -> _Filter:
         if key is None or value is None:
             raise S3Error("MalformedXML")
         tags.append((key, value))
-    least, most = source.number("ObjectSizeGreaterThan"), source.number("ObjectSizeLessThan")
-    if least is not None and most is not None and most <= least + 1:
+    larger_than, smaller_than = source.number("ObjectSizeGreaterThan"), source.number("ObjectSizeLessThan")
+    if larger_than is not None and smaller_than is not None and smaller_than <= larger_than + 1:
         text = "'ObjectSizeLessThan' has to be a value greater than 'ObjectSizeGreaterThan'."
         raise S3Error("InvalidRequest", text)
-    checked = tuple(tagging.checked(tags, tagging.OBJECT_TAGS_MAX))
+    valid_tags = tuple(tagging.checked(tags, tagging.OBJECT_TAGS_MAX))
     prefix = _prefix(source)
-    return _Filter(prefix or "", checked, least, most, blank=prefix == "")
+    return _Filter(prefix or "", valid_tags, larger_than, smaller_than, blank=prefix == "")
 
 
-def _days(node: Node, name: str, action: str, least: int = 1) -> int:
+def _days(node: Node, name: str, action: str, minimum: int = 1) -> int:
     """Parse a number of days, or return 0 if it is absent."""
     text = node.value(name)
     if text is None:
         return 0
     text = text.strip()
     number = int(text) if text.isascii() and text.isdigit() and len(text) < 11 else -1
-    if not least <= number < DAYS_MAX:
-        kind = "a positive integer" if least == 1 else f"greater than or equal to {least}"
+    if not minimum <= number < DAYS_MAX:
+        kind = "a positive integer" if minimum == 1 else f"greater than or equal to {minimum}"
         raise S3Error("InvalidArgument", f"'{name}' for {action} action must be {kind}")
     return number
 
@@ -197,10 +197,10 @@ def _with_transitions(rule: Rule, node: Node) -> Rule:
     Raise InvalidStorageClass for an unsupported class.
     """
     current = tuple(_transition(child) for child in node.all(TRANSITION))
-    older = tuple(_noncurrent_transition(child) for child in node.all(NONCURRENT_TRANSITION))
+    noncurrent = tuple(_noncurrent_transition(child) for child in node.all(NONCURRENT_TRANSITION))
     for name, transitions, end in (
         (TRANSITION, current, rule.days),
-        (NONCURRENT_TRANSITION, older, rule.noncurrent_days),
+        (NONCURRENT_TRANSITION, noncurrent, rule.noncurrent_days),
     ):
         if len({transition.storage_class for transition in transitions}) < len(transitions):
             text = f"'StorageClass' must be different for '{name}' actions in same 'Rule'"
@@ -217,7 +217,7 @@ def _with_transitions(rule: Rule, node: Node) -> Rule:
             "lifecycle rule"
         )
         raise S3Error("InvalidRequest", text)
-    return replace(rule, transitions=current, noncurrent_transitions=older)
+    return replace(rule, transitions=current, noncurrent_transitions=noncurrent)
 
 
 def _transition(node: Node) -> Transition:
@@ -255,14 +255,14 @@ def _days_min(name: str) -> int:
     return INFREQUENT_DAYS_MIN if name in INFREQUENT else 0
 
 
-def _abort(rule: Node, chosen: _Filter) -> int:
+def _abort(rule: Node, rule_filter: _Filter) -> int:
     node = rule.one("AbortIncompleteMultipartUpload")
     if node is None:
         return 0
-    if chosen.tags:
+    if rule_filter.tags:
         text = "AbortIncompleteMultipartUpload cannot be specified with Tags."
         raise S3Error("InvalidRequest", text)
-    if chosen.larger_than is not None or chosen.smaller_than is not None:
+    if rule_filter.larger_than is not None or rule_filter.smaller_than is not None:
         text = "AbortIncompleteMultipartUpload cannot be specified with Object Size."
         raise S3Error("InvalidRequest", text)
     days = _days(node, "DaysAfterInitiation", "AbortIncompleteMultipartUpload")

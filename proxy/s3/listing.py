@@ -77,21 +77,21 @@ def _owner(call: Call) -> str:
 
 
 def _contents(
-    page: ObjectPage, form: Form, row: Callable[[str, Summary], str], *variant: str
+    page: ObjectPage, encoder: Form, row: Callable[[str, Summary], str], *variant: str
 ) -> str:
     """Render keys and then common prefixes, cached per variant of an unchanged page."""
     memo = {} if page.memo is None else page.memo
-    key = ("s3", form.encoding, *variant)
+    key = ("s3", encoder.encoding, *variant)
     cached: str | None = memo.get(key)
     if cached is None:
-        cached = memo[key] = _rendered(page, form, row)
+        cached = memo[key] = _rendered(page, encoder, row)
     return cached
 
 
-def _rendered(page: ObjectPage, form: Form, row: Callable[[str, Summary], str]) -> str:
-    keys = [row(form.name(name), summary) for name, summary in page.rows if summary is not None]
+def _rendered(page: ObjectPage, encoder: Form, row: Callable[[str, Summary], str]) -> str:
+    keys = [row(encoder.name(name), summary) for name, summary in page.rows if summary is not None]
     prefixes = [
-        f"<CommonPrefixes><Prefix>{form.name(name)}</Prefix></CommonPrefixes>"
+        f"<CommonPrefixes><Prefix>{encoder.name(name)}</Prefix></CommonPrefixes>"
         for name, summary in page.rows
         if summary is None
     ]
@@ -112,7 +112,7 @@ def _boolean(value: object) -> str:
 async def list_objects(call: Call) -> Response:
     """Handle ListObjects (version 1). As in S3, NextMarker requires a delimiter."""
     query = call.query
-    form = form_of(query)
+    encoder = form_of(query)
     limit = limit_of(query, "max-keys")
     marker = query.get("marker", "")
     delimiter = query.get("delimiter", "")
@@ -125,19 +125,19 @@ async def list_objects(call: Call) -> Response:
             f"<StorageClass>{summary.storage_class or STANDARD}</StorageClass></Contents>"
         )
 
-    following = page.rows[-1].name if page.truncated and delimiter and page.rows else None
+    next_marker = page.rows[-1].name if page.truncated and delimiter and page.rows else None
     return xml_response(
         document(
             "ListBucketResult",
             element("Name", call.bucket),
-            form.element("Prefix", query.get("prefix", "")),
-            form.element("Marker", marker),
-            form.optional("NextMarker", following),
+            encoder.element("Prefix", query.get("prefix", "")),
+            encoder.element("Marker", marker),
+            encoder.optional("NextMarker", next_marker),
             element("MaxKeys", limit),
-            form.optional("Delimiter", delimiter),
+            encoder.optional("Delimiter", delimiter),
             element("IsTruncated", _boolean(page.truncated)),
-            form.encoding_element,
-            _contents(page, form, row, "v1", owner),
+            encoder.encoding_element,
+            _contents(page, encoder, row, "v1", owner),
         )
     )
 
@@ -145,7 +145,7 @@ async def list_objects(call: Call) -> Response:
 async def list_objects_v2(call: Call) -> Response:
     """Handle ListObjectsV2."""
     query = call.query
-    form = form_of(query)
+    encoder = form_of(query)
     limit = limit_of(query, "max-keys")
     token = query.get("continuation-token")
     start_after = query.get("start-after", "")
@@ -159,22 +159,22 @@ async def list_objects_v2(call: Call) -> Response:
             f"<StorageClass>{summary.storage_class or STANDARD}</StorageClass></Contents>"
         )
 
-    following = ""
+    next_token_xml = ""
     if page.truncated and page.rows:
-        following = element("NextContinuationToken", encode_token(page.rows[-1].name))
+        next_token_xml = element("NextContinuationToken", encode_token(page.rows[-1].name))
     return xml_response(
         document(
             "ListBucketResult",
             element("Name", call.bucket),
-            form.element("Prefix", query.get("prefix", "")),
+            encoder.element("Prefix", query.get("prefix", "")),
             "" if token is None else element("ContinuationToken", token),
-            following,
-            form.optional("StartAfter", start_after),
+            next_token_xml,
+            encoder.optional("StartAfter", start_after),
             element("KeyCount", len(page.rows)),
             element("MaxKeys", limit),
-            form.optional("Delimiter", query.get("delimiter")),
+            encoder.optional("Delimiter", query.get("delimiter")),
             element("IsTruncated", _boolean(page.truncated)),
-            form.encoding_element,
-            _contents(page, form, row, "v2", owner),
+            encoder.encoding_element,
+            _contents(page, encoder, row, "v2", owner),
         )
     )

@@ -66,14 +66,14 @@ def of_configuration(node: Node) -> BucketLock:
     return BucketLock(mode, years=_period("Years", years or "", YEARS_MAX))
 
 
-def _period(name: str, text: str, most: int) -> int:
+def _period(name: str, text: str, maximum: int) -> int:
     text = text.strip()
     if not _NUMBER.fullmatch(text):
         raise S3Error("MalformedXML")
     if int(text) < 1:
         message = "Default retention period must be a positive integer value."
         raise invalid_argument(name, text, message)
-    if int(text) > most:
+    if int(text) > maximum:
         raise invalid_argument(name, text, "Default retention period too large.")
     return int(text)
 

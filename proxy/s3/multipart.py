@@ -56,18 +56,18 @@ async def create_upload(call: Call) -> Response:
     )
     attributes |= upload.origin_attributes(call.identity.principal, call.headers)
     algorithm_name = call.header(b"x-amz-checksum-algorithm")
-    kind = call.header(b"x-amz-checksum-type")
+    checksum_type = call.header(b"x-amz-checksum-type")
     response_headers = abortion_of(call.settings, call.key, call.env.wall_us())
     if algorithm_name is not None:
         algorithm = checksum.algorithm_by_name(algorithm_name)
-        kind = checksum.multipart_type(algorithm, kind)
+        checksum_type = checksum.multipart_type(algorithm, checksum_type)
         attributes[upload.ALGORITHM] = algorithm.name
-        attributes[upload.TYPE] = kind
+        attributes[upload.TYPE] = checksum_type
         response_headers += [
             ("x-amz-checksum-algorithm", algorithm.name),
-            ("x-amz-checksum-type", kind),
+            ("x-amz-checksum-type", checksum_type),
         ]
-    elif kind is not None:
+    elif checksum_type is not None:
         raise S3Error(
             "InvalidRequest",
             "The x-amz-checksum-type header can only be used with the "
@@ -194,10 +194,10 @@ async def upload_part_copy(call: Call) -> Response:
     await encryption.enter_upload(call, upload_object, number)
     header = call.header(b"x-amz-copy-source-range")
 
-    copied: list[tuple[str, str]] = []
+    source_version_headers: list[tuple[str, str]] = []
 
     async def work(source: Source) -> StoredObject:
-        copied[:] = source_headers(source)
+        source_version_headers[:] = source_headers(source)
         span = Span(0, source.size) if header is None else copy_span(header, source.size)
         if span.length > PUT_BYTES_MAX:
             raise too_large(span.length, PUT_BYTES_MAX)
@@ -214,30 +214,30 @@ async def upload_part_copy(call: Call) -> Response:
             element("ETag", f'"{part.record.etag}"'),
             "" if algorithm is None else element(algorithm.tag, value),
         ),
-        [*copied, *encryption.response_headers(call.store, upload_object.record)],
+        [*source_version_headers, *encryption.response_headers(call.store, upload_object.record)],
     )
 
 
 async def _store_copy(
-    call: Call, source: Source, span: Span, of: StoredObject, *, number: int
+    call: Call, source: Source, span: Span, upload_object: StoredObject, *, number: int
 ) -> StoredObject:
     await call.remaining_quota(span.length, part=True)
     where = await _new_part(call, number)
-    algorithm, value = upload.algorithm_of(of.record.attributes), ""
+    algorithm, value = upload.algorithm_of(upload_object.record.attributes), ""
     if algorithm is not None:
         value = await checksum_of(source, algorithm, span.start, span.length)
-    kind = upload.part_type(algorithm, value)
+    content_type = upload.part_type(algorithm, value)
     policy = storage_class.policy_of_copy(
-        source.record.attributes, of.record.attributes, call.classes
+        source.record.attributes, upload_object.record.attributes, call.classes
     )
     if source.large is None and policy is None:
-        draft = Draft(kind, {}, etag=_part_etag(source, span), part_of=of.where)
+        draft = Draft(content_type, {}, etag=_part_etag(source, span), part_of=upload_object.where)
         return await call.store.compose_object(where, [(source.stored_object, *span)], draft)
 
     def finish(digest: BodyDigest) -> Draft:
         if digest.size != span.length:
             raise S3Error("OperationAborted", "The source object changed during the copy.")
-        return Draft(kind, {}, part_of=of.where)
+        return Draft(content_type, {}, part_of=upload_object.where)
 
     return await call.store.put_object(where, source.read(*span), finish, policy=policy or "")
 
@@ -311,9 +311,9 @@ async def clear(
         if record is None or record.attributes.get(upload.REQUEST) != request:
             raise no_such_upload(call.query["uploadId"])
 
-    quick = [row.name for row in rows if row.name in used_parts]
-    for start in range(0, len(quick), DISCARDED_MAX):
-        await _discard_parts(call, quick[start : start + DISCARDED_MAX])
+    adopted_names = [row.name for row in rows if row.name in used_parts]
+    for start in range(0, len(adopted_names), DISCARDED_MAX):
+        await _discard_parts(call, adopted_names[start : start + DISCARDED_MAX])
     await each([row for row in rows if row.name not in used_parts], work, at_once=CONCURRENT_MAX)
     try:
         await call.store.delete_object(upload_object.where, check=same)

@@ -40,16 +40,16 @@ async def list_parts(call: Call) -> Response:
     marker = _marker(query.get("part-number-marker"))
     upload_object = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))
     rows = await part_rows(call, query["uploadId"])
-    parts = [same[-1] for number, same in upload.current(rows).items() if number > marker]
+    parts = [attempts[-1] for number, attempts in upload.current(rows).items() if number > marker]
     page = parts[:limit]
     truncated = len(parts) > len(page) and limit > 0
     attributes = upload_object.record.attributes
     algorithm = upload.algorithm_of(attributes)
     tag = "" if algorithm is None else algorithm.tag
-    described = ""
+    checksum_xml = ""
     if algorithm is not None:
-        described = element("ChecksumAlgorithm", algorithm.name)
-        described += element("ChecksumType", attributes[upload.TYPE])
+        checksum_xml = element("ChecksumAlgorithm", algorithm.name)
+        checksum_xml += element("ChecksumType", attributes[upload.TYPE])
     return xml_response(
         document(
             "ListPartsResult",
@@ -62,7 +62,7 @@ async def list_parts(call: Call) -> Response:
             element("NextPartNumberMarker", page[-1].number if page else marker),
             element("MaxParts", limit),
             element("IsTruncated", "true" if truncated else "false"),
-            described,
+            checksum_xml,
             *[_part(part, tag) for part in page],
         )
     )
@@ -108,7 +108,7 @@ async def list_uploads(call: Call) -> Response:
     and ID, and the delimiter may occur in the ID.
     """
     query = call.query
-    form = form_of(query)
+    encoder = form_of(query)
     limit = limit_of(query, "max-uploads")
     key_marker = query.get("key-marker", "")
     id_marker = query.get("upload-id-marker", "") if key_marker else ""
@@ -126,28 +126,28 @@ async def list_uploads(call: Call) -> Response:
     async def render(row: Row) -> str:
         # The listing index has no initiator. An upload that has just ended keeps its row.
         where = call.name_of(upload.upload_name(row.key, row.upload_id), UPLOADS)
-        return _upload(call, row, form, await Snapshot(call.store, where).attributes() or {})
+        return _upload(call, row, encoder, await Snapshot(call.store, where).attributes() or {})
 
     uploads = await each([row for row in rows if row.upload_id], render, at_once=CONCURRENT_MAX)
-    following = ""
+    next_markers_xml = ""
     if truncated:
-        following = form.element("NextKeyMarker", rows[-1].key)
-        following += element("NextUploadIdMarker", rows[-1].upload_id)
+        next_markers_xml = encoder.element("NextKeyMarker", rows[-1].key)
+        next_markers_xml += element("NextUploadIdMarker", rows[-1].upload_id)
     return xml_response(
         document(
             "ListMultipartUploadsResult",
             element("Bucket", call.bucket),
-            form.element("KeyMarker", key_marker),
+            encoder.element("KeyMarker", key_marker),
             element("UploadIdMarker", id_marker),
-            following,
-            form.optional("Delimiter", query.get("delimiter")),
-            form.element("Prefix", query.get("prefix", "")),
+            next_markers_xml,
+            encoder.optional("Delimiter", query.get("delimiter")),
+            encoder.element("Prefix", query.get("prefix", "")),
             element("MaxUploads", limit),
             element("IsTruncated", "true" if truncated else "false"),
-            form.encoding_element,
+            encoder.encoding_element,
             *uploads,
             *[
-                f"<CommonPrefixes>{form.element('Prefix', row.key)}</CommonPrefixes>"
+                f"<CommonPrefixes>{encoder.element('Prefix', row.key)}</CommonPrefixes>"
                 for row in rows
                 if not row.upload_id
             ],
@@ -155,8 +155,8 @@ async def list_uploads(call: Call) -> Response:
     )
 
 
-def _upload(call: Call, row: Row, form: Form, attributes: Mapping[str, str]) -> str:
-    fields = form.element("Key", row.key) + element("UploadId", row.upload_id)
+def _upload(call: Call, row: Row, encoder: Form, attributes: Mapping[str, str]) -> str:
+    fields = encoder.element("Key", row.key) + element("UploadId", row.upload_id)
     fields += _initiator_and_owner(call, attributes)
     return (
         f"<Upload>{fields}{element('StorageClass', row.storage_class)}"

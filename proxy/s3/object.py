@@ -212,13 +212,13 @@ async def put_object(call: Call) -> Response:
     attributes |= await lock_enforcement.requested_lock(call, needs_sum=True)
     payload = Payload(call.body, headers, call.verified)
     condition = write_condition(headers)
-    kind = metadata.content_type(headers)
+    content_type = metadata.content_type(headers)
 
     def finish(digest: BodyDigest) -> Draft:
         payload.check_md5(digest.md5)
         if payload.algorithm is not None:
             attributes.update(checksum.attributes_of(payload.algorithm, payload.checksum))
-        return Draft(kind, attributes)
+        return Draft(content_type, attributes)
 
     payload.limit_size(await call.remaining_quota(payload.size))
     written = await call.store.put_object(
@@ -283,12 +283,12 @@ async def delete_object_or_version(
                 if marker is None
                 else DeleteResult(marker.version_id, is_marker=True)
             )
-        gone = await call.store.delete_version(where, version_id, check=check, bypass_lock=bypass)
+        deleted = await call.store.delete_version(where, version_id, check=check, bypass_lock=bypass)
     except NotFound as error:
         if error.code == "NoSuchContainer":
             raise
         return DeleteResult(version_id)
-    return DeleteResult(version_id, gone.is_marker)
+    return DeleteResult(version_id, deleted.is_marker)
 
 
 def wants_bypass(call: Call) -> bool:

@@ -21,8 +21,8 @@ async def get_object_lock_configuration(call: Call) -> Response:
     record = await call.store.get_container(call.account, call.bucket)
     bucket_lock = rules.bucket_lock(record.attributes)
     if bucket_lock is None:
-        about = (("BucketName", call.bucket),)
-        raise S3Error("ObjectLockConfigurationNotFoundError", fields=about)
+        error_fields = (("BucketName", call.bucket),)
+        raise S3Error("ObjectLockConfigurationNotFoundError", fields=error_fields)
     return xml_response(lock.render_configuration(bucket_lock))
 
 
@@ -95,7 +95,7 @@ def _check_bucket(call: Call) -> None:
 
 
 async def _change(
-    call: Call, keys: tuple[str, ...], wanted: dict[str, str], *, bypass: bool = False
+    call: Call, keys: tuple[str, ...], lock_attributes: dict[str, str], *, bypass: bool = False
 ) -> Response:
     """Replace a version's lock attributes. The store checks that the change is allowed."""
     _check_bucket(call)
@@ -103,7 +103,7 @@ async def _change(
     def change(record: ObjectRecord) -> Draft:
         reauthorize(call, record)
         others = {key: value for key, value in record.attributes.items() if key not in keys}
-        return redraft(record, others | wanted)
+        return redraft(record, others | lock_attributes)
 
     version_id = version_of(call.query)
     await find(call, call.snapshot(version_id))

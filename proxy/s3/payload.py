@@ -99,10 +99,10 @@ class Payload:
             )
         self._decoder = chunked.Decoder(mode, self.size, chain=chain, announced=announced)
 
-    def limit_size(self, left: int | None) -> None:
+    def limit_size(self, remaining: int | None) -> None:
         """Limit the stream to the remaining quota, for bodies of unknown length."""
-        if left is not None:
-            self._size_max = min(self._size_max, left)
+        if remaining is not None:
+            self._size_max = min(self._size_max, remaining)
 
     async def stream(self) -> AsyncIterator[bytes]:
         """Yield the decoded bytes in order. Raise S3Error or BodyTruncated on failure."""

@@ -80,12 +80,12 @@ async def post_object(upload: Upload, content_type: str) -> Response:
     Nothing is stored before the policy has been checked.
     """
     form = Form(boundary_of(content_type))
-    first = await _read_fields(upload.body, form)
+    first_pieces = await _read_fields(upload.body, form)
     fields = form.fields
-    rules, identity = await _verify_form(upload, fields)
+    policy, identity = await _verify_form(upload, fields)
     key = _key(form)
-    if rules is not None:
-        rules.check({**fields, "key": key, "bucket": upload.bucket}, upload.env.wall_us() / 1e6)
+    if policy is not None:
+        policy.check({**fields, "key": key, "bucket": upload.bucket}, upload.env.wall_us() / 1e6)
     draft = _draft(form)
     call = await upload.call_of(identity, key)
     headers = {name.encode("utf-8", "replace"): value.encode() for name, value in fields.items()}
@@ -97,22 +97,22 @@ async def post_object(upload: Upload, content_type: str) -> Response:
     acl_headers = {acl.CANNED_HEADER: fields["acl"].encode()} if "acl" in fields else {}
     draft.attributes.update(access.of_new_object(call, acl_headers))
     written = await _store(
-        call, form, first, length=None if rules is None else rules.length, draft=draft
+        call, form, first_pieces, length=None if policy is None else policy.length, draft=draft
     )
     return _success_response(call, fields, key, written)
 
 
 def _set_condition_values(call: Call, headers: Mapping[bytes, bytes], draft: Draft) -> None:
     """Expose the form fields to policy conditions as if they were PUT headers."""
-    of_s3 = {name: headers[name] for name in _AS_HEADERS if name in headers}
+    put_headers = {name: headers[name] for name in _AS_HEADERS if name in headers}
     if b"acl" in headers:
-        of_s3[acl.CANNED_HEADER] = headers[b"acl"]
-    call.headers = {**call.headers, **of_s3}
+        put_headers[acl.CANNED_HEADER] = headers[b"acl"]
+    call.headers = {**call.headers, **put_headers}
     tags = request_tag_conditions(draft.attributes.get(tagging.ATTRIBUTE, ""))
     call.condition_values = {**tags, **write_context({}, creates_object=True)}
     if call.identity.account:
-        stamp = parse_time(headers.get(b"x-amz-date", b"").decode())
-        age = UNKNOWN if stamp is None else str(call.env.wall_us() // 1000 - stamp * 1000)
+        signed_s = parse_time(headers.get(b"x-amz-date", b"").decode())
+        age = UNKNOWN if signed_s is None else str(call.env.wall_us() // 1000 - signed_s * 1000)
         version = "AWS" if b"awsaccesskeyid" in headers else "AWS4-HMAC-SHA256"
         signature = {"authtype": "POST", "signatureage": age, "signatureversion": version}
         call.condition_values = {
@@ -197,11 +197,11 @@ def _is_header_field(name: str) -> bool:
 
 
 async def _store(
-    call: Call, form: Form, first: list[bytes], *, length: LengthRange | None, draft: Draft
+    call: Call, form: Form, first_pieces: list[bytes], *, length: LengthRange | None, draft: Draft
 ) -> StoredObject:
     headers = {name.encode("utf-8", "replace"): v.encode() for name, v in form.fields.items()}
-    announced = checksum.of_headers(headers)
-    algorithm = None if announced is None else announced[0]
+    declared = checksum.of_headers(headers)
+    algorithm = None if declared is None else declared[0]
     md5 = form.fields.get("content-md5")
     expected = None if md5 is None else hex_of_md5(md5.encode())
     hasher = None if algorithm is None else algorithm.new()
@@ -210,9 +210,9 @@ async def _store(
         _check_length(length, digest.size)
         if expected is not None and digest.md5 != expected:
             raise S3Error("BadDigest")
-        if announced is not None and hasher is not None:
-            _check_checksum(announced, hasher)
-            draft.attributes.update(checksum.attributes_of(*announced))
+        if declared is not None and hasher is not None:
+            _check_checksum(declared, hasher)
+            draft.attributes.update(checksum.attributes_of(*declared))
         return draft
 
     sizes = (
@@ -221,15 +221,15 @@ async def _store(
         None if length is None else length.high,
     )
     size_max = min(size for size in sizes if size is not None)
-    stream = _file(call.body, form, first, size_max=size_max, hasher=hasher)
-    lies_in = storage_class.policy_of(draft.attributes, call.classes)
+    stream = _file(call.body, form, first_pieces, size_max=size_max, hasher=hasher)
+    storage_policy = storage_class.policy_of(draft.attributes, call.classes)
     return await call.store.put_object(
-        call.where, stream, finish, check=at_commit(call.authorizations), policy=lies_in
+        call.where, stream, finish, check=at_commit(call.authorizations), policy=storage_policy
     )
 
 
-def _check_checksum(announced: tuple[Algorithm, str], hasher: Hasher) -> None:
-    algorithm, value = announced
+def _check_checksum(declared: tuple[Algorithm, str], hasher: Hasher) -> None:
+    algorithm, value = declared
     if checksum.check_value(algorithm, value) != checksum.encode(hasher.digest()):
         raise checksum.mismatch(algorithm)
 
@@ -250,14 +250,14 @@ def _check_length(limit: LengthRange | None, size: int) -> None:
 async def _file(
     body: Body,
     form: Form,
-    first: list[bytes],
+    first_pieces: list[bytes],
     *,
     size_max: int,
     hasher: Hasher | None,
 ) -> AsyncIterator[bytes]:
     """Yield the file's bytes, and raise EntityTooLarge beyond `size_max`."""
     total = 0
-    pieces = first
+    pieces = first_pieces
     while True:
         for piece in pieces:
             total += len(piece)
@@ -281,9 +281,9 @@ def _success_response(
     location = f"{call.base_url}/{url_encoded(f'{call.bucket}/{key}')}"
     redirect = fields.get("success_action_redirect") or fields.get("redirect")
     if redirect and _is_url(redirect):
-        mark = "&" if urlsplit(redirect).query else "?"
+        separator = "&" if urlsplit(redirect).query else "?"
         query_string = urlencode({"bucket": call.bucket, "key": key, "etag": etag})
-        return Response(303, [("ETag", etag), ("Location", redirect + mark + query_string)])
+        return Response(303, [("ETag", etag), ("Location", redirect + separator + query_string)])
     headers = [("ETag", etag), ("Location", location), *headers_of(call, written.record)]
     headers += encryption.response_headers(call.store, written.record)
     stored_checksum = checksum.stored(written.record.attributes)

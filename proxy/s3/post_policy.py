@@ -147,10 +147,10 @@ def _verify_v2(fields: Mapping[str, str], policy: str, *, secret: str | None) ->
 
 
 def _compare(expected: str, signature: str, access_key: str, *, known: bool) -> None:
-    good = hmac.compare_digest(expected.encode(), signature.strip().encode())
+    is_valid = hmac.compare_digest(expected.encode(), signature.strip().encode())
     if not known:
         raise S3Error("InvalidAccessKeyId", fields=(("AWSAccessKeyId", access_key),))
-    if not good:
+    if not is_valid:
         raise S3Error("SignatureDoesNotMatch", fields=(("AWSAccessKeyId", access_key),))
 
 

@@ -88,14 +88,14 @@ def verify(message: Message, *, bucket: str, secret: str | None, now_s: int) -> 
         access_key, signature, date, seconds = _of_query(message, now_s)
     to_sign = string_to_sign(message, date, bucket)
     key = (secret or "unknown").encode()
-    good = _matches(key, to_sign, signature)
-    if not good and not bucket and "/" not in message.path[1:]:
+    is_valid = _matches(key, to_sign, signature)
+    if not is_valid and not bucket and "/" not in message.path[1:]:
         # For a bucket-only path, many clients sign a trailing slash that they do not send.
         slashed = message._replace(path=message.path + "/")
-        good = _matches(key, string_to_sign(slashed, date, bucket), signature)
+        is_valid = _matches(key, string_to_sign(slashed, date, bucket), signature)
     if secret is None:
         raise S3Error("InvalidAccessKeyId", fields=(("AWSAccessKeyId", access_key),))
-    if not good:
+    if not is_valid:
         raise _mismatch(access_key, to_sign, signature)
     _check_coverage(message)
     scope = Scope(access_key, "", "", "s3", (), frozenset(), b"")

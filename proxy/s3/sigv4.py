@@ -359,14 +359,14 @@ def with_query(headers: Mapping[bytes, bytes], pairs: Pairs) -> Mapping[bytes, b
     Raises:
         S3Error: A value cannot be used as a header (InvalidArgument).
     """
-    moved = {}
+    promoted = {}
     for name, value in pairs:
         header = name.lower().encode("utf-8", "replace")
         if not header.startswith(b"x-amz-") or header in _NOT_MOVED or header in headers:
             continue
         check_header_value(name, value)
-        moved[header] = value.encode()
-    return {**headers, **moved} if moved else headers
+        promoted[header] = value.encode()
+    return {**headers, **promoted} if promoted else headers
 
 
 # -- Signature ------------------------------------------------------------------------------------
@@ -443,16 +443,16 @@ def verify(
     key = signing_key(secret or _NO_SECRET, scope.date, scope.region, scope.service)
     canonical = canonical_request(message, signed)
     to_sign = string_to_sign(canonical, signed)
-    good = _matches(key, to_sign, signed)
-    if not good:
+    is_valid = _matches(key, to_sign, signed)
+    if not is_valid:
         # Many clients sign the path exactly as they send it, which covers the same bytes.
         raw = message.path.encode("latin-1", "replace")
-        good = _matches(
+        is_valid = _matches(
             key, string_to_sign(canonical_request(message, signed, raw), signed), signed
         )
     if secret is None:
         raise S3Error("InvalidAccessKeyId", fields=(("AWSAccessKeyId", scope.access_key),))
-    if not good:
+    if not is_valid:
         raise _mismatch(signed, canonical, to_sign)
     return Verified(signed, key)
 

@@ -89,9 +89,9 @@ def class_of(attributes: Mapping[str, str]) -> str:
     return attributes.get(STORAGE_CLASS, STANDARD)
 
 
-def onward(now: str, due_classes: Iterable[str]) -> str:
-    """Return the coldest due class that `now` may transition to, or "" if none."""
-    return max(set(due_classes).intersection(ONWARD.get(now, ())), key=_ONWARD.index, default="")
+def onward(current_class: str, due_classes: Iterable[str]) -> str:
+    """Return the coldest due class that `current_class` may transition to, or "" if none."""
+    return max(set(due_classes).intersection(ONWARD.get(current_class, ())), key=_ONWARD.index, default="")
 
 
 def policy_of(attributes: Mapping[str, str], classes: Policies) -> str:

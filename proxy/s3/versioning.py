@@ -107,7 +107,7 @@ async def put_bucket_versioning(call: Call) -> Response:
 async def list_object_versions(call: Call) -> Response:
     """Handle ListObjectVersions: list versions and delete markers, then prefixes."""
     query = call.query
-    form = form_of(query)
+    encoder = form_of(query)
     limit = limit_of(query, "max-keys")
     key_marker = query.get("key-marker", "")
     version_marker = query.get("version-id-marker", "")
@@ -127,28 +127,28 @@ async def list_object_versions(call: Call) -> Response:
     if limit:
         after = parse_version_id(version_marker) if version_marker else None
         page = await call.store.list_versions(call.account, call.bucket, list_query, after=after)
-    following = ""
+    next_markers_xml = ""
     if page.truncated and page.rows:
         last = page.rows[-1]
-        following = form.element("NextKeyMarker", last.name)
+        next_markers_xml = encoder.element("NextKeyMarker", last.name)
         if last.summary is not None:
             marker = version_order.paging_marker(last.summary, is_latest=last.is_latest)
-            following += element("NextVersionIdMarker", format_version_id(marker))
+            next_markers_xml += element("NextVersionIdMarker", format_version_id(marker))
     return xml_response(
         document(
             "ListVersionsResult",
             element("Name", call.bucket),
-            form.element("Prefix", list_query.prefix),
-            form.element("KeyMarker", key_marker),
+            encoder.element("Prefix", list_query.prefix),
+            encoder.element("KeyMarker", key_marker),
             element("VersionIdMarker", version_marker),
-            following,
+            next_markers_xml,
             element("MaxKeys", limit),
-            form.optional("Delimiter", query.get("delimiter")),
+            encoder.optional("Delimiter", query.get("delimiter")),
             element("IsTruncated", "true" if page.truncated else "false"),
-            form.encoding_element,
-            *(_version(call, row, row.summary, form) for row in page.rows if row.summary),
+            encoder.encoding_element,
+            *(_version(call, row, row.summary, encoder) for row in page.rows if row.summary),
             *(
-                f"<CommonPrefixes>{form.element('Prefix', row.name)}</CommonPrefixes>"
+                f"<CommonPrefixes>{encoder.element('Prefix', row.name)}</CommonPrefixes>"
                 for row in page.rows
                 if row.summary is None
             ),
@@ -156,10 +156,10 @@ async def list_object_versions(call: Call) -> Response:
     )
 
 
-def _version(call: Call, row: VersionRow, summary: VersionSummary, form: Form) -> str:
+def _version(call: Call, row: VersionRow, summary: VersionSummary, encoder: Form) -> str:
     name = call.identity.user if call.identity.account == call.account else ""
     fields = (
-        form.element("Key", row.name)
+        encoder.element("Key", row.name)
         + element("VersionId", format_version_id(summary.version_id))
         + element("IsLatest", "true" if row.is_latest else "false")
         + element("LastModified", xml_date(summary.modified_us))

@@ -77,12 +77,12 @@ class Website(msgspec.Struct, frozen=True, omit_defaults=True):
         return None
 
 
-def location(redirect: Redirect, site: str, key: str, query: str, prefix: str = "") -> str:
+def location(redirect: Redirect, base_url: str, key: str, query: str, prefix: str = "") -> str:
     """Return the URL to which a request is redirected.
 
-    `site` is the request's SCHEME://HOST[:PORT], and `prefix` is the rule's prefix.
+    `base_url` is the request's SCHEME://HOST[:PORT], and `prefix` is the rule's prefix.
     """
-    scheme, _, host = site.partition("://")
+    scheme, _, host = base_url.partition("://")
     if redirect.key is not None:
         path = quote(redirect.key, safe=URL_SAFE)
     elif redirect.prefix is not None:
@@ -99,16 +99,16 @@ def host_suffixes(domains: Sequence[str], region: str) -> tuple[str, ...]:
     return tuple(form + domain for domain in domains for form in forms)
 
 
-def error_page(error: S3Error, ids: Sequence[tuple[str, str]], second: S3Error | None) -> bytes:
+def error_page(error: S3Error, ids: Sequence[tuple[str, str]], document_error: S3Error | None) -> bytes:
     """Render an HTML error page.
 
-    `ids` identifies the request, and `second` is the error from fetching the custom error document.
+    `ids` identifies the request, and `document_error` is the error from fetching the custom error document.
     """
     title = f"{error.status} {HTTPStatus(error.status).phrase}"
     parts = [f"<h1>{title}</h1>", _facts(error, ids)]
-    if second is not None:
+    if document_error is not None:
         heading = "An Error Occurred While Attempting to Retrieve a Custom Error Document"
-        parts += [f"<h3>{heading}</h3>", _facts(second, ())]
+        parts += [f"<h3>{heading}</h3>", _facts(document_error, ())]
     body = "\n".join(parts)
     page = f"<html>\n<head><title>{title}</title></head>\n<body>\n{body}\n<hr/>\n</body>\n</html>\n"
     return page.encode("utf-8", "replace")
@@ -154,17 +154,17 @@ def _decoded(text: str) -> Website:
 def of_document(node: Node) -> Website:
     """Parse a `<WebsiteConfiguration>`, raising the same S3Error codes as Amazon."""
     _check_children(node, "IndexDocument", "ErrorDocument", "RedirectAllRequestsTo", "RoutingRules")
-    everything = node.one("RedirectAllRequestsTo")
-    if everything is not None:
+    redirect_all_node = node.one("RedirectAllRequestsTo")
+    if redirect_all_node is not None:
         if len(node.children) > 1:
             text = (
                 "RedirectAllRequestsTo cannot be provided in conjunction with other Routing Rules."
             )
             raise invalid_argument("RedirectAllRequestsTo", "not null", text)
-        _check_children(everything, "HostName", "Protocol")
-        if not everything.value("HostName"):
+        _check_children(redirect_all_node, "HostName", "Protocol")
+        if not redirect_all_node.value("HostName"):
             raise S3Error("MalformedXML")
-        return Website(everything=_redirect(everything))
+        return Website(everything=_redirect(redirect_all_node))
     error = node.one("ErrorDocument")
     return Website(_index(node), "" if error is None else _error_key(error), None, _rules(node))
 

@@ -55,14 +55,14 @@ class WebsiteEndpoint:
     def __init__(
         self,
         directory: Directory,
-        call_of: CallOf,
+        new_call: CallOf,
         *,
         region: str,
         domains: Sequence[str],
     ) -> None:
         self._directory = directory
         self._cross_origin = CrossOrigin(directory, has_links=False)
-        self._call_of = call_of
+        self._call_of = new_call
         self._suffixes = website.host_suffixes(domains, region)
 
     def bucket_of(self, host: str) -> str:
@@ -92,14 +92,14 @@ class WebsiteEndpoint:
         self, request: Request, bucket: str, ids: Sequence[tuple[str, str]]
     ) -> Response:
         if request.method not in READS:
-            about = (("Method", request.method), ("ResourceType", "OBJECT"))
-            raise S3Error("MethodNotAllowed", fields=about)
+            error_fields = (("Method", request.method), ("ResourceType", "OBJECT"))
+            raise S3Error("MethodNotAllowed", fields=error_fields)
         site = await self._site(bucket)
         request.context[BUCKET_CONTEXT_KEY] = site.location.account, site.name
         key = decoded(request.path[1:])
-        everything, rule = site.website.everything, site.website.rule_for(key)
-        if everything is not None:
-            return _redirected(request, everything, key)
+        redirect_all, rule = site.website.everything, site.website.rule_for(key)
+        if redirect_all is not None:
+            return _redirected(request, redirect_all, key)
         if rule is not None:
             return _redirected(request, rule.redirect, key, rule.prefix or "")
         try:
@@ -153,12 +153,12 @@ class WebsiteEndpoint:
         call.headers = {**call.headers, **headers}
         read = object_.head_object if request.method == "HEAD" else object_.get_object
         response = await read(call)
-        to = dict(response.headers).get(metadata.REDIRECT_HEADER)
-        if to is None:
+        url = dict(response.headers).get(metadata.REDIRECT_HEADER)
+        if url is None:
             return response
         if isinstance(response.body, Primed):
             await response.body.aclose()
-        return Response(website.MOVED, [("Location", to)])
+        return Response(website.MOVED, [("Location", url)])
 
     async def _allowed(self, request: Request, site: Site, key: str) -> Call:
         """Return the `Call` for an anonymous GetObject, or raise AccessDenied."""
@@ -183,10 +183,10 @@ class WebsiteEndpoint:
         try:
             response = await self._object(request, site, key, {})
         except RingstackError as failure:
-            second = of_failure(failure)
-            if second.code == "NoSuchKey":
-                second = S3Error("NoSuchKey", fields=(("Key", key),))
-            return _error_response(request, error, ids, second)
+            document_error = of_failure(failure)
+            if document_error.code == "NoSuchKey":
+                document_error = S3Error("NoSuchKey", fields=(("Key", key),))
+            return _error_response(request, error, ids, document_error)
         if response.status == 200:
             response.status = error.status
             response.headers += _codes(error)
@@ -194,8 +194,8 @@ class WebsiteEndpoint:
 
 
 def _redirected(request: Request, redirect: Redirect, key: str, prefix: str = "") -> Response:
-    to = website.location(redirect, request.site, key, request.query, prefix)
-    return Response(redirect.code or website.MOVED, [("Location", to)])
+    url = website.location(redirect, request.site, key, request.query, prefix)
+    return Response(redirect.code or website.MOVED, [("Location", url)])
 
 
 def _codes(error: S3Error) -> list[tuple[str, str]]:
@@ -206,12 +206,12 @@ def _codes(error: S3Error) -> list[tuple[str, str]]:
 
 
 def _error_response(
-    request: Request, error: S3Error, ids: Sequence[tuple[str, str]], second: S3Error | None = None
+    request: Request, error: S3Error, ids: Sequence[tuple[str, str]], document_error: S3Error | None = None
 ) -> Response:
     headers = [HTML, *_codes(error)]
     if error.code == "MethodNotAllowed":
         headers.append(("Allow", "GET, HEAD"))
-    body = b"" if request.method == "HEAD" else website.error_page(error, ids, second)
+    body = b"" if request.method == "HEAD" else website.error_page(error, ids, document_error)
     return Response(error.status, headers, body)
 
 

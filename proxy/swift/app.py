@@ -91,12 +91,12 @@ class SwiftApi:
         self,
         store: Store,
         env: Env,
-        gate: Authenticator,
+        authenticator: Authenticator,
         *,
         is_useful: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._context = SwiftContext(store, env, gate)
-        self._auth = SwiftAuth(self._context, gate)
+        self._context = SwiftContext(store, env, authenticator)
+        self._auth = SwiftAuth(self._context, authenticator)
         self._is_useful = is_useful
         self._info = msgspec.json.encode(info.capabilities(store.policies))
 
@@ -137,27 +137,27 @@ class SwiftApi:
 
     async def _storage(self, request: Request) -> Response:
         call = Call(self._context, request, parse_path(request.path), parse_query(request.query))
-        table = OBJECT if call.name else CONTAINER if call.container else ACCOUNT
+        handlers = OBJECT if call.name else CONTAINER if call.container else ACCOUNT
         if request.method == "OPTIONS":
-            return await cors.options(call, table)
+            return await cors.options(call, handlers)
         if b"origin" not in call.headers:
-            response = await self._perform(call, table)
+            response = await self._perform(call, handlers)
             if call.method == "GET":
                 response.headers.append(VARY)
             return response
         # Remember the path's container, because the handler may change `call.container`.
         container = call.container
         try:
-            response = await self._perform(call, table)
+            response = await self._perform(call, handlers)
         except (Refused, Unavailable) as error:
             response = response_of(error)
         response.headers.append(VARY)
         await cors.decorate(call, container, response)
         return response
 
-    async def _perform(self, call: Call, table: dict[str, Handler]) -> Response:
+    async def _perform(self, call: Call, handlers: dict[str, Handler]) -> Response:
         """Authenticate and authorize the caller, then run the handler."""
-        handler = table.get(call.method)
+        handler = handlers.get(call.method)
         is_temporary = call.params and tempurl.is_temporary(call.params)
         if not is_temporary and formpost.is_form(call):
             return await formpost.serve(call)
@@ -172,7 +172,7 @@ class SwiftApi:
             return await bulk.handle(call)
         if handler is None:
             await authorise(call)
-            raise SwiftError(405, headers=[("Allow", ", ".join([*table, "OPTIONS"]))])
+            raise SwiftError(405, headers=[("Allow", ", ".join([*handlers, "OPTIONS"]))])
         if static_web.is_web_request(call):
             return await static_web.serve(call, partial(_plain, handler))
         return await _plain(handler, call)

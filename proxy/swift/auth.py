@@ -59,9 +59,9 @@ def unauthorized(account: str) -> SwiftError:
 class SwiftAuth:
     """Handler for logins and token verification."""
 
-    def __init__(self, context: SwiftContext, gate: Authenticator) -> None:
+    def __init__(self, context: SwiftContext, authenticator: Authenticator) -> None:
         self._context = context
-        self._authenticator = gate
+        self._authenticator = authenticator
 
     # -- Login ------------------------------------------------------------------------------------
 
@@ -77,7 +77,7 @@ class SwiftAuth:
         login = await self._authenticator.login(user, key, request.peer)
         if login is None:
             raise unauthorized("unknown")
-        life_s = (login.expires_us - self._context.env.wall_us()) // 1_000_000
+        lifetime_s = (login.expires_us - self._context.env.wall_us()) // 1_000_000
         url = f"{request.site}/v1/{quoted(login.identity.account)}"
         return Response(
             200,
@@ -86,7 +86,7 @@ class SwiftAuth:
                 ("X-Storage-Url", url),
                 ("X-Auth-Token", login.token),
                 ("X-Storage-Token", login.token),
-                ("X-Auth-Token-Expires", str(life_s)),
+                ("X-Auth-Token-Expires", str(lifetime_s)),
             ],
         )
 
@@ -162,8 +162,8 @@ async def authorise(call: Call) -> None:
     """Authorize a request, or raise SwiftError 401 or 403."""
     if call.method == "COPY":
         return  # copy.py authorizes the source and destination separately.
-    makes_container = call.method == "PUT" and not call.name
-    if call.owner and not makes_container and await _is_unbound(call):
+    creates_container = call.method == "PUT" and not call.name
+    if call.owner and not creates_container and await _is_unbound(call):
         return
     is_read = call.method in READS
     if not call.owner and not (is_read and reads(call.identity, call.account)):
@@ -180,8 +180,8 @@ async def authorise(call: Call) -> None:
             require_covered(call, target.where, "GET")  # A failed If-Match reveals the content.
             await _require_until_commit(call, action_of(target, "GET"), target)
     elif call.container and is_read:
-        of_versions = LISTING in call.params
-        await _require(call, "s3:ListBucketVersions" if of_versions else LIST, call.snapshot())
+        lists_versions = LISTING in call.params
+        await _require(call, "s3:ListBucketVersions" if lists_versions else LIST, call.snapshot())
     elif call.container:
         await _authorise_change(call)
 
@@ -251,16 +251,16 @@ def action_of(target: Snapshot, method: str) -> str:
     """Return the S3 action for a request on an object or container listing."""
     if not target.where.name:
         return LIST
-    of_version = "" if target.version_id is None else "Version"
+    suffix = "" if target.version_id is None else "Version"
     if method in READS:
-        return "s3:GetObject" + of_version
-    return "s3:DeleteObject" + of_version if method == "DELETE" else "s3:PutObject"
+        return "s3:GetObject" + suffix
+    return "s3:DeleteObject" + suffix if method == "DELETE" else "s3:PutObject"
 
 
 def at_commit(call: Call, where: ObjectName, check: Check | None = None) -> Check | None:
     """Return a write condition that re-checks permissions and then runs `check`."""
-    answers = call.authorizations.get(where)
-    return with_reauthorization(answers, check, lambda: denied(call)) if answers else check
+    results = call.authorizations.get(where)
+    return with_reauthorization(results, check, lambda: denied(call)) if results else check
 
 
 async def may_copy_tags(call: Call, source: Snapshot, encoded_tags: str) -> bool:
@@ -329,8 +329,8 @@ async def _may_in_account(call: Call, account: str, *, write: bool) -> bool:
 async def _require_until_commit(
     call: Call, action: str, target: Snapshot, conditions: Context | None = None
 ) -> None:
-    answers = await _require(call, action, target, conditions)
-    if pending := [result for result in answers if result.depends_on_object]:
+    results = await _require(call, action, target, conditions)
+    if pending := [result for result in results if result.depends_on_object]:
         call.authorizations.setdefault(target.where, []).extend(pending)
 
 
@@ -346,18 +346,18 @@ async def _require(
     """
     account, container = target.where.account, target.where.container
     is_write = not actions.reads(action)
-    may = await _may_in_account(call, account, write=is_write)
+    has_account_access = await _may_in_account(call, account, write=is_write)
     try:
         attributes = await call.store.container_attributes(account, container)
     # The container is missing or its name is invalid. Only callers with account access may learn
     # that.
     except Refused:
-        if may:
+        if has_account_access:
             return []
         raise denied(call) from None
     if container == call.container and account == call.account:
         call.settings = attributes
-    if may and not is_restricted(attributes):
+    if has_account_access and not is_restricted(attributes):
         return []
     location = BucketLocation(account, attributes)
 
@@ -377,7 +377,7 @@ async def _require(
     )
     if result.allowed:
         return [result]
-    if may and not result.decision.final:
+    if has_account_access and not result.decision.final:
         as_member = await authorize_as(member)
         if as_member.allowed:
             return [result._replace(by_fallback=True), as_member]

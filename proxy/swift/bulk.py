@@ -47,14 +47,14 @@ async def delete_many(call: Call) -> Response:
 
 
 async def _delete_many(call: Call) -> Report:
-    kind = call.header(b"content-type")
-    if kind and not kind.startswith(PLAIN):
+    content_type = call.header(b"content-type")
+    if content_type and not content_type.startswith(PLAIN):
         raise SwiftError(406)
     names = await read_names(call)
-    tally = BulkResult(BULK_FAILURES_MAX)
-    await delete_names(call, [n for n in names if "/" in n.strip("/")], tally)
-    await delete_names(call, [n for n in names if "/" not in n.strip("/")], tally)
-    return tally.deletes()
+    result = BulkResult(BULK_FAILURES_MAX)
+    await delete_names(call, [n for n in names if "/" in n.strip("/")], result)
+    await delete_names(call, [n for n in names if "/" not in n.strip("/")], result)
+    return result.deletes()
 
 
 async def read_names(call: Call) -> list[str]:
@@ -86,16 +86,16 @@ async def read_names(call: Call) -> list[str]:
             return names
 
 
-async def delete_names(call: Call, names: Sequence[str], tally: BulkResult) -> None:
+async def delete_names(call: Call, names: Sequence[str], result: BulkResult) -> None:
     """Delete objects or containers in concurrent batches."""
     for start in range(0, len(names), CONCURRENCY):
-        if tally.full:
+        if result.full:
             return
         group = names[start : start + CONCURRENCY]
-        await asyncio.gather(*(_delete_path(call, name, tally) for name in group))
+        await asyncio.gather(*(_delete_path(call, name, result) for name in group))
 
 
-async def _delete_path(call: Call, path: str, tally: BulkResult) -> None:
+async def _delete_path(call: Call, path: str, result: BulkResult) -> None:
     try:
         container, _, name = path.lstrip("/").partition("/")
         if not is_name(path) or not container:
@@ -109,11 +109,11 @@ async def _delete_path(call: Call, path: str, tally: BulkResult) -> None:
         else:
             await authorise_end(call, container)
             await call.store.delete_container(call.account, container)
-        tally.deleted += 1
+        result.deleted += 1
     except NotFound:
-        tally.missing += 1
+        result.missing += 1
     except RingstackError as error:
-        tally.fail(path, error)
+        result.fail(path, error)
 
 
 async def delete_large(call: Call) -> Response:
@@ -127,15 +127,15 @@ async def delete_large(call: Call) -> Response:
 
 
 async def _delete_large(call: Call) -> Report:
-    tally = BulkResult(BULK_FAILURES_MAX)
+    result = BulkResult(BULK_FAILURES_MAX)
     manifest_path = f"/{call.container}/{call.name}"
     try:
         manifest_object = await call.snapshot().read()
     except NotFound:
-        tally.missing += 1
-        return tally.deletes()
+        result.missing += 1
+        return result.deletes()
     if SLO not in manifest_object.record.attributes and not manifest_object.record.parts:
-        fields, _ = tally.deletes()
+        fields, _ = result.deletes()
         fields["Response Status"] = status_line(400)
         fields["Response Body"] = ""
         return fields, [(quoted(manifest_path), "Not an SLO manifest")]
@@ -144,6 +144,6 @@ async def _delete_large(call: Call) -> Report:
     ):  # The report names segments, which reveals the manifest.
         await authorise_in(call, call.snapshot(), "GET")
     names = await slo.all_segments(call, manifest_object)
-    await delete_names(call, names[:-1], tally)
-    await delete_names(call, names[-1:], tally)
-    return tally.deletes()
+    await delete_names(call, names[:-1], result)
+    await delete_names(call, names[-1:], result)
+    return result.deletes()

@@ -33,8 +33,8 @@ REFUSED_HEADERS = {
 
 async def get(call: Call) -> Response:
     """Handle GET and HEAD, with statistics in the headers and objects in the body."""
-    of_versions = versioning.LISTING in call.params
-    types = (accept.JSON,) if of_versions else accept.TYPES
+    lists_versions = versioning.LISTING in call.params
+    types = (accept.JSON,) if lists_versions else accept.TYPES
     content_type = accept.listing_type(call.params, call.header(b"accept"), types)
     query = list_query(call.params)
     info = await call.store.count_container(call.account, call.container)
@@ -44,7 +44,7 @@ async def get(call: Call) -> Response:
         headers.append(("Vary", "Accept"))
     if call.method == "HEAD":
         return nothing(headers)
-    if of_versions:
+    if lists_versions:
         return Response(200, headers, await _versions(call, query))
     body = await _body(call, query, content_type)
     return Response(200, headers, body) if body else nothing(headers)

@@ -86,21 +86,21 @@ async def _copy_once(call: Call, where: ObjectName, source_object: StoredObject)
     if LINK in source_object.record.attributes and call.params.get("symlink") != "get":
         source_object = await symlink.resolve(call, source_object)
     manifest_only = call.params.get("multipart-manifest") == "get"
-    plan = _plan(call, source_object, keep_dlo=manifest_only)
-    if TAGS in plan.attributes:
+    copy_draft = _plan(call, source_object, keep_dlo=manifest_only)
+    if TAGS in copy_draft.attributes:
         version_id = version_of(call.params) if source_object.where == where else None
         source = Snapshot(call.store, source_object.where, version_id, source_object)
-        if not await may_copy_tags(call, source, plan.attributes[TAGS]):
-            del plan.attributes[TAGS]
-    if plan.expires_s and not await may_expire(call):
+        if not await may_copy_tags(call, source, copy_draft.attributes[TAGS]):
+            del copy_draft.attributes[TAGS]
+    if copy_draft.expires_s and not await may_expire(call):
         # Drop the source's expiry. A request that sets its own expiry was already denied.
-        plan = plan._replace(expires_s=0)
+        copy_draft = copy_draft._replace(expires_s=0)
     if manifest_only and SLO in source_object.record.attributes:
-        response = await _copy_manifest(call, source_object, plan)
+        response = await _copy_manifest(call, source_object, copy_draft)
     else:
-        response = await _copy_body(call, source_object, plan, manifest_only=manifest_only)
+        response = await _copy_body(call, source_object, copy_draft, manifest_only=manifest_only)
     if response.status < 300:
-        response.headers += _copied(where, source_object, plan)
+        response.headers += _copied(where, source_object, copy_draft)
     return response
 
 
@@ -136,24 +136,24 @@ def _plan(call: Call, source_object: StoredObject, *, keep_dlo: bool) -> Draft:
     return Draft(content_type, attributes, expires_s)
 
 
-def _copied(where: ObjectName, source_object: StoredObject, plan: Draft) -> list[tuple[str, str]]:
+def _copied(where: ObjectName, source_object: StoredObject, copy_draft: Draft) -> list[tuple[str, str]]:
     headers = [
         ("X-Copied-From-Account", quoted(where.account)),
         ("X-Copied-From", quoted(f"{where.container}/{where.name}")),
         ("X-Copied-From-Last-Modified", http_date(source_object.record.modified_us)),
     ]
-    return headers + metadata.meta_headers("object", plan.attributes)
+    return headers + metadata.meta_headers("object", copy_draft.attributes)
 
 
-async def _copy_manifest(call: Call, source_object: StoredObject, plan: Draft) -> Response:
+async def _copy_manifest(call: Call, source_object: StoredObject, copy_draft: Draft) -> Response:
     """Store the same manifest again, revalidating all its segments."""
     segments = await LargeObject(call.store, source_object, permit=None, depth=0).segments()
     requested_segments = manifest.parse(manifest.raw(segments), (call.container, call.name))
-    return await slo.store(call, requested_segments, plan, "")
+    return await slo.store(call, requested_segments, copy_draft, "")
 
 
 async def _copy_body(
-    call: Call, source_object: StoredObject, plan: Draft, *, manifest_only: bool
+    call: Call, source_object: StoredObject, copy_draft: Draft, *, manifest_only: bool
 ) -> Response:
     record = source_object.record
     large = None
@@ -171,10 +171,10 @@ async def _copy_body(
     check = condition.write_check(call.headers) if call.method == "PUT" else None
     check = at_commit(call, call.where, check)
     if large is None and span is None:
-        sums = {key: value for key, value in record.attributes.items() if key.startswith(CHECKSUM)}
-        draft_ = plan._replace(parts=record.parts, size=record.size, etag=record.etag)
-        draft_.attributes.update(sums)
-        stored = await call.store.copy_object(source_object, call.where, draft_, check=check)
+        checksums = {key: value for key, value in record.attributes.items() if key.startswith(CHECKSUM)}
+        shared_draft = copy_draft._replace(parts=record.parts, size=record.size, etag=record.etag)
+        shared_draft.attributes.update(checksums)
+        stored = await call.store.copy_object(source_object, call.where, shared_draft, check=check)
     else:
         if length > limits.PUT_BYTES_MAX:
             raise SwiftError(413)
@@ -187,7 +187,7 @@ async def _copy_body(
 
         def finish(digest: BodyDigest) -> Draft:
             del digest
-            return plan
+            return copy_draft
 
         stored = await call.store.put_object(call.where, body, finish, check=check)
     modified = http_date(stored.record.modified_us)

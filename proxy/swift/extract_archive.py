@@ -29,16 +29,16 @@ from store.record import BodyDigest, Draft, ObjectName
 
 async def extract(call: Call) -> Response:
     """Store every regular file of the archive as an object, and return a report."""
-    form = call.params["extract-archive"].strip(".").lower()
-    if form not in tar_reader.INFLATERS:
+    archive_format = call.params["extract-archive"].strip(".").lower()
+    if archive_format not in tar_reader.INFLATERS:
         raise SwiftError(400, "Unsupported archive format", html=True)
-    return await reported(call.header(b"accept"), 200, "extract", _extract(call, form))
+    return await reported(call.header(b"accept"), 200, "extract", _extract(call, archive_format))
 
 
-async def _extract(call: Call, form: str) -> Report:
+async def _extract(call: Call, archive_format: str) -> Report:
     if not call.has_length:
         raise SwiftError(411)
-    unpacker = Unpacker(call, form)
+    unpacker = Unpacker(call, archive_format)
     try:
         await unpacker.run()
     except BodyTruncated:
@@ -54,9 +54,9 @@ async def _extract(call: Call, form: str) -> Report:
 class Unpacker:
     """Extractor of one archive into the store."""
 
-    def __init__(self, call: Call, form: str) -> None:
+    def __init__(self, call: Call, archive_format: str) -> None:
         self._call = call
-        self._tar = tar_reader.Archive(tar_reader.inflated(call.request.body.__aiter__(), form))
+        self._tar = tar_reader.Archive(tar_reader.inflated(call.request.body.__aiter__(), archive_format))
         self._base = "/".join(part for part in (call.container, call.name.rstrip("/")) if part)
         attributes = metadata.object_attributes(call.headers)
         self._plan = Draft("", attributes, draft.expiry_of(call.headers, call.now_us))
@@ -110,11 +110,11 @@ class Unpacker:
         await authorise_in(call, Snapshot(call.store, where), "PUT")
         await self._ensure_container(container)
         await check_quota(call, call.account, container, entry.size)
-        plan = self._draft(entry, name)
+        entry_draft = self._draft(entry, name)
 
         def finish(digest: BodyDigest) -> Draft:
             del digest
-            return plan
+            return entry_draft
 
         await call.store.put_object(where, self._tar.body(), finish, check=at_commit(call, where))
         self._created += 1

@@ -141,7 +141,7 @@ async def _store(call: Call, form: Form, part: Part, fields: Mapping[str, str]) 
         raise SwiftError(412, BAD_NAME)
     check_object(name)
     headers = _headers(part, fields)
-    plan = Draft(
+    file_draft = Draft(
         draft.content_type_of(headers, name),
         metadata.object_attributes(headers),
         draft.expiry_of(headers, call.now_us),
@@ -150,14 +150,14 @@ async def _store(call: Call, form: Form, part: Part, fields: Mapping[str, str]) 
     call.scope = (call.account, call.container)
     target = Snapshot(call.store, where)
     await authorise_signed(call, target, "PUT")
-    if plan.expires_s:
+    if file_draft.expires_s:
         await authorise_expiry(call, target)
-    left = await check_quota(call, call.account, call.container, None)
-    size_max = size_max if left is None else min(size_max, left)
+    remaining = await check_quota(call, call.account, call.container, None)
+    size_max = size_max if remaining is None else min(size_max, remaining)
 
     def finish(digest: BodyDigest) -> Draft:
         del digest
-        return plan
+        return file_draft
 
     await call.store.put_object(
         where, _capped(form, size_max), finish, check=at_commit(call, where)
@@ -178,9 +178,9 @@ def _headers(part: Part, fields: Mapping[str, str]) -> dict[bytes, bytes]:
 
 
 async def _capped(form: Form, size_max: int) -> AsyncIterator[bytes]:
-    left = size_max
+    remaining = size_max
     async for chunk in form.body():
-        left -= len(chunk)
-        if left < 0:
+        remaining -= len(chunk)
+        if remaining < 0:
             raise SwiftError(413, "max_file_size exceeded")
         yield chunk

@@ -58,9 +58,9 @@ def plain_headers(record: ObjectRecord, etag: str) -> list[tuple[str, str]]:
     ]
     if record.attributes:
         headers += metadata.object_headers(record.attributes)
-        mark = record.attributes.get(draft.DLO)
-        if mark is not None:
-            headers.append(("X-Object-Manifest", mark))
+        dlo_manifest = record.attributes.get(draft.DLO)
+        if dlo_manifest is not None:
+            headers.append(("X-Object-Manifest", dlo_manifest))
     if record.expires_s:
         headers.append(("X-Delete-At", str(record.expires_s)))
     return headers
@@ -84,10 +84,10 @@ async def get(call: Call) -> Response:
         stored_object = await call.snapshot().read()
     record = stored_object.record
     attributes = record.attributes
-    of_version = versioning.headers_of(record, call.settings)
+    version_headers = versioning.headers_of(record, call.settings)
     if record.parts or (attributes and any(key.startswith("swift:") for key in attributes)):
-        return await _get_special(call, stored_object, of_version)
-    headers = plain_headers(record, record.etag) + of_version
+        return await _get_special(call, stored_object, version_headers)
+    headers = plain_headers(record, record.etag) + version_headers
     return deliver(call, plain_source(call, stored_object), headers)
 
 
@@ -116,8 +116,8 @@ def plain_source(call: Call, stored_object: StoredObject) -> Source:
     record = stored_object.record
     size = record.body_size
     # This is False if a required decryption key is missing.
-    is_at_hand = len(stored_object.inline) == size <= SINGLE_WRITE_BYTES_MAX
-    inline_body = stored_object.inline if is_at_hand and not record.manifest else None
+    is_in_memory = len(stored_object.inline) == size <= SINGLE_WRITE_BYTES_MAX
+    inline_body = stored_object.inline if is_in_memory and not record.manifest else None
     return Source(
         size,
         (listed_etag(record.etag),),
@@ -157,11 +157,11 @@ async def put(call: Call) -> Response:
             raise SwiftError(422)
         return object_draft
 
-    left = await check_quota(call, call.account, call.container, length)
+    remaining = await check_quota(call, call.account, call.container, length)
     if length is not None:
         body = call.request.body.__aiter__()
     else:
-        body = limited(call, limits.PUT_BYTES_MAX if left is None else left)
+        body = limited(call, limits.PUT_BYTES_MAX if remaining is None else remaining)
     written = await call.store.put_object(
         call.where,
         body,
@@ -171,12 +171,12 @@ async def put(call: Call) -> Response:
     return created(written, written.record.etag)
 
 
-async def limited(call: Call, left: int) -> AsyncIterator[bytes]:
-    """Yield a chunked body, and raise 413 if it exceeds `left` bytes."""
+async def limited(call: Call, remaining: int) -> AsyncIterator[bytes]:
+    """Yield a chunked body, and raise 413 if it exceeds `remaining` bytes."""
     body = call.request.body
     while chunk := await body.read():
-        left -= len(chunk)
-        if left < 0:
+        remaining -= len(chunk)
+        if remaining < 0:
             raise SwiftError(413, "Your request is too large.")
         yield chunk
 
@@ -205,8 +205,8 @@ async def post(call: Call) -> Response:
         is_version = record.versions is not None or VERSIONING in call.settings
         changes_content = attributes.get(draft.DLO) != record.attributes.get(draft.DLO)
         # In a bucket with object lock, the store rejects a new manifest with a specific error.
-        is_rejected_below = LOCKING in call.settings and draft.DLO in attributes
-        if is_version and changes_content and not is_rejected_below:
+        is_rejected_by_store = LOCKING in call.settings and draft.DLO in attributes
+        if is_version and changes_content and not is_rejected_by_store:
             raise SwiftError(409, MANIFEST_IS_FIXED)
         preserved = {key: value for key, value in record.attributes.items() if survives_post(key)}
         return Draft(

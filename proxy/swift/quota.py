@@ -57,13 +57,13 @@ def require_setter(call: Call) -> None:
         raise SwiftError(403)
 
 
-def _is_key(site: SwiftContext, key: str) -> bool:
+def _is_key(context: SwiftContext, key: str) -> bool:
     base, separator, policy = key.partition(POLICY)
     if base not in {BYTES, COUNT}:
         return False
     if not separator:
         return True
-    names = {name.lower() for p in site.store.policies for name in (p.name, *p.aliases)}
+    names = {name.lower() for p in context.store.policies for name in (p.name, *p.aliases)}
     if policy not in names:
         raise SwiftError(400, f"No policy named {policy!r}", html=True)
     return True

@@ -46,10 +46,10 @@ def render(content_type: str, root: str, fields: dict[str, Any], errors: Errors)
     return "".join(lines).encode()
 
 
-async def run_to_report(work: Coroutine[Any, Any, Report]) -> Report:
-    """Run `work` and convert any error to a report, since the response has started."""
+async def run_to_report(operation: Coroutine[Any, Any, Report]) -> Report:
+    """Run `operation` and convert any error to a report, since the response has started."""
     try:
-        return await work
+        return await operation
     except SwiftError as error:
         text = error.text or explanation(error.status)
         return {"Response Status": status_line(error.status), "Response Body": text}, []
@@ -64,31 +64,31 @@ async def reported(
     accept: str | None,
     status: int,
     root: str,
-    work: Coroutine[Any, Any, Report],
+    operation: Coroutine[Any, Any, Report],
     *,
     at_once: bool = False,
 ) -> Response:
-    """Return a response with the report of `work`, after heartbeats if it is slow.
+    """Return a response with the report of `operation`, after heartbeats if it is slow.
 
     Nothing is sent before the first heartbeat, so a client that waits for `100 Continue` can still
     send its body. The response is always chunked, as clients expect. With `at_once`, it starts
     immediately.
     """
-    kind = report_type(accept)
-    head = [("Content-Type", kind)]
-    task = asyncio.get_running_loop().create_task(run_to_report(work))
+    content_type = report_type(accept)
+    head = [("Content-Type", content_type)]
+    task = asyncio.get_running_loop().create_task(run_to_report(operation))
     try:
         done, _ = await asyncio.wait({task}, timeout=0 if at_once else HEARTBEAT_S)
     except asyncio.CancelledError:
         task.cancel()
         raise
-    declaration = XML_HEAD if kind.endswith("/xml") else b""
+    declaration = XML_HEAD if content_type.endswith("/xml") else b""
     if done and not at_once:
         fields, errors = task.result()
         return Response(
-            status, head, _single_chunk(declaration + render(kind, root, fields, errors))
+            status, head, _single_chunk(declaration + render(content_type, root, fields, errors))
         )
-    return Response(status, head, _beats(task, kind, root, declaration))
+    return Response(status, head, _beats(task, content_type, root, declaration))
 
 
 async def _single_chunk(body: bytes) -> AsyncIterator[bytes]:
@@ -96,7 +96,7 @@ async def _single_chunk(body: bytes) -> AsyncIterator[bytes]:
 
 
 async def _beats(
-    task: asyncio.Task[Report], kind: str, root: str, declaration: bytes
+    task: asyncio.Task[Report], content_type: str, root: str, declaration: bytes
 ) -> AsyncIterator[bytes]:
     yield declaration or b" "
     try:
@@ -107,4 +107,4 @@ async def _beats(
         if not task.done():
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
-    yield b"\r\n\r\n" + render(kind, root, fields, errors)
+    yield b"\r\n\r\n" + render(content_type, root, fields, errors)

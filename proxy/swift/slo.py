@@ -60,39 +60,39 @@ async def put(call: Call) -> Response:
     body = await call.request.body.read_all(MANIFEST_BYTES_MAX)
     items = manifest.parse(body, (call.container, call.name))
     etag = call.headers.get(b"etag")
-    expected = condition.plain_etag(etag.decode("latin-1")) if etag else ""
+    expected_etag = condition.plain_etag(etag.decode("latin-1")) if etag else ""
     attributes = metadata.object_attributes(call.headers)
     expires_s = draft.expiry_of(call.headers, call.now_us)
     content_type = draft.content_type_of(call.headers, call.name)
-    plan = Draft(content_type, attributes, expires_s)
-    return await store(call, items, plan, expected)
+    base_draft = Draft(content_type, attributes, expires_s)
+    return await store(call, items, base_draft, expected_etag)
 
 
 async def store(
-    call: Call, items: Sequence[manifest.ManifestItem], plan: Draft, expected: str
+    call: Call, items: Sequence[manifest.ManifestItem], base_draft: Draft, expected_etag: str
 ) -> Response:
     """Validate all segments and store the manifest, honouring `heartbeat=on`."""
-    kind = report_type(call.header(b"accept"))
+    content_type = report_type(call.header(b"accept"))
     if is_true(call.params.get("heartbeat")):
-        work = _reported(call, items, plan, expected)
-        return await reported(call.header(b"accept"), 202, "upload", work, at_once=True)
+        operation = _reported(call, items, base_draft, expected_etag)
+        return await reported(call.header(b"accept"), 202, "upload", operation, at_once=True)
     segments, problems = await resolve_segments(call, items)
     if problems:
-        return Response(400, [("Content-Type", kind)], render(kind, "upload", {}, problems))
-    written, slo_etag = await _commit(call, segments, plan, expected)
+        return Response(400, [("Content-Type", content_type)], render(content_type, "upload", {}, problems))
+    written, slo_etag = await _commit(call, segments, base_draft, expected_etag)
     modified = http_date(written.record.modified_us)
     headers = [HTML, ("Etag", f'"{slo_etag}"'), ("Last-Modified", modified)]
     return Response(201, headers + headers_of(written.record))
 
 
 async def _reported(
-    call: Call, items: Sequence[manifest.ManifestItem], plan: Draft, expected: str
+    call: Call, items: Sequence[manifest.ManifestItem], base_draft: Draft, expected_etag: str
 ) -> Report:
     segments, problems = await resolve_segments(call, items)
     if problems:
         fields = {"Response Status": status_line(400), "Response Body": explanation(400)}
         return fields, problems
-    written, slo_etag = await _commit(call, segments, plan, expected)
+    written, slo_etag = await _commit(call, segments, base_draft, expected_etag)
     return {
         "Response Status": status_line(201),
         "Response Body": "",
@@ -102,10 +102,10 @@ async def _reported(
 
 
 async def _commit(
-    call: Call, segments: list[Segment], plan: Draft, expected: str
+    call: Call, segments: list[Segment], base_draft: Draft, expected_etag: str
 ) -> tuple[StoredObject, str]:
     slo_etag = etag_of([segment.digest for segment in segments])
-    if expected and expected != slo_etag:
+    if expected_etag and expected_etag != slo_etag:
         raise SwiftError(422)
     body = encode_manifest(segments)
     await check_quota(call, call.account, call.container, len(body))
@@ -114,8 +114,8 @@ async def _commit(
         raise SwiftError(413, f"Large object > {SIZE_MAX} bytes")
 
     def finish(digest: BodyDigest) -> Draft:
-        return plan._replace(
-            attributes={**plan.attributes, SLO: str(len(segments))},
+        return base_draft._replace(
+            attributes={**base_draft.attributes, SLO: str(len(segments))},
             etag=f"{slo_etag}-{digest.md5}",
             size=size,
         )
@@ -137,32 +137,32 @@ async def resolve_segments(
 ) -> tuple[list[Segment], list[tuple[str, str]]]:
     """Return the stored form of every segment, and a list of (path, problem) pairs."""
     paths = list({(item.container, item.name): None for item in items if item.path})
-    gate = asyncio.Semaphore(CONCURRENCY)
+    semaphore = asyncio.Semaphore(CONCURRENCY)
 
     async def read_segment(path: tuple[str, str]) -> StoredObject | RingstackError:
         where = ObjectName(call.account, *path)
-        async with gate:
+        async with semaphore:
             try:
                 return await read_permitted(call.store, where, reader(call))
             except RingstackError as error:
                 return error
 
-    looked = dict(zip(paths, await asyncio.gather(*map(read_segment, paths)), strict=True))
+    objects_by_path = dict(zip(paths, await asyncio.gather(*map(read_segment, paths)), strict=True))
     segments: list[Segment] = []
     problems: list[tuple[str, str]] = []
     for index, item in enumerate(items):
         if not item.path:
             segments.append(Segment(data=base64.b64encode(item.data).decode()))
             continue
-        segment_object = looked[item.container, item.name]
+        segment_object = objects_by_path[item.container, item.name]
         if isinstance(segment_object, RingstackError):
             problems.append((quoted(item.path), status_line(status_of(segment_object))))
             continue
-        segment, wrong = await _check_segment(
+        segment, reasons = await _check_segment(
             call, item, segment_object, last=index == len(items) - 1
         )
         segments.append(segment)
-        problems += [(quoted(item.path), reason) for reason in wrong]
+        problems += [(quoted(item.path), reason) for reason in reasons]
     return segments, problems
 
 
@@ -179,21 +179,21 @@ async def _check_segment(
             return Segment(), [status_line(status_of(error))]
         if inner is not None:
             size, etag = inner.size, inner.digest
-    wrong: list[str] = []
+    reasons: list[str] = []
     span, length = "", size
     if item.span is not None:
         spans = ranges.satisfiable([item.span], size)
         if not spans:
-            wrong.append("Unsatisfiable Range")
+            reasons.append("Unsatisfiable Range")
         elif spans[0] != (0, size):
             start, length = spans[0]
             span = f"{start}-{start + length - 1}"
     if length < 1 and not last:
-        wrong.append("Too small; each segment must be at least 1 byte.")
+        reasons.append("Too small; each segment must be at least 1 byte.")
     if item.size is not None and item.size != size:
-        wrong.append("Size Mismatch")
+        reasons.append("Size Mismatch")
     if item.etag is not None and item.etag != etag:
-        wrong.append("Etag Mismatch")
+        reasons.append("Etag Mismatch")
     segment = Segment(
         name=f"/{item.container}/{item.name}",
         size=size,
@@ -204,7 +204,7 @@ async def _check_segment(
         sub_slo=SLO in record.attributes,
         version=record.version_id.hex(),
     )
-    return segment, wrong
+    return segment, reasons
 
 
 # -- Deletion -------------------------------------------------------------------------------------

@@ -41,53 +41,53 @@ def is_web_request(call: Call) -> bool:
     return call.identity is None or call.flag(b"x-web-mode")
 
 
-async def serve(call: Call, plain: Plain) -> Response:
-    """Serve a read in web mode, using `plain` if the container is not a website.
+async def serve(call: Call, handler: Plain) -> Response:
+    """Serve a read in web mode, using `handler` if the container is not a website.
 
     Raise SwiftError or a store error on failure.
     """
     if not call.name:
-        return await _container(call, plain)
+        return await _container(call, handler)
     missing: Refused = SwiftError(404)
     marker: Response | None = None
     try:
-        marker = await plain(call)
+        marker = await handler(call)
         if marker.status != 200 or _size_of(marker) > 1:
             return marker
     except Refused as error:
         if status_of(error) != 404:
             raise
         missing = error
-    web = await _web_of(call)
+    settings = await _web_of(call)
     if marker is not None and (
-        not web.is_website or ("Content-Type", web.directory_type) not in marker.headers
+        not settings.is_website or ("Content-Type", settings.directory_type) not in marker.headers
     ):
         return marker
-    if not web.is_website:
+    if not settings.is_website:
         raise missing
     folder = call.name if call.name.endswith("/") else call.name + "/"
-    if web.index_name:
-        page = await _page(call, folder + web.index_name)
+    if settings.index_name:
+        page = await _page(call, folder + settings.index_name)
         if page is not None:
             return page if folder == call.name else _with_slash(call)
-    return await _listing(call, web, folder)
+    return await _listing(call, settings, folder)
 
 
-async def _container(call: Call, plain: Plain) -> Response:
-    web = await _web_of(call)
-    if not (web.index_name or web.listings):
+async def _container(call: Call, handler: Plain) -> Response:
+    settings = await _web_of(call)
+    if not (settings.index_name or settings.listings):
         if call.flag(b"x-web-mode"):
             raise SwiftError(404)
-        return await plain(call)
+        return await handler(call)
     try:
-        index = ObjectName(call.account, call.container, web.index_name)
+        index = ObjectName(call.account, call.container, settings.index_name)
         await authorise_in(call, Snapshot(call.store, index), "GET")
     except SwiftError as error:
-        return await _failed(call, web, error)
+        return await _failed(call, settings, error)
     if not call.request.path.endswith("/"):
         return _with_slash(call)
-    page = await _page(call, web.index_name) if web.index_name else None
-    return page if page is not None else await _listing(call, web, "")
+    page = await _page(call, settings.index_name) if settings.index_name else None
+    return page if page is not None else await _listing(call, settings, "")
 
 
 async def _web_of(call: Call) -> Web:
@@ -123,39 +123,39 @@ async def _page(call: Call, name: str, *, whole: bool = False) -> Response | Non
         return None
 
 
-async def _listing(call: Call, web: Web, prefix: str) -> Response:
+async def _listing(call: Call, settings: Web, prefix: str) -> Response:
     """Return a folder's listing, a redirect that adds its slash, or an error page."""
-    is_named = call.name == prefix
+    has_slash = call.name == prefix
     try:
-        if not web.listings:
+        if not settings.listings:
             raise SwiftError(404)
         listing_target = Target(call.account, call.container, "")
         subrequest = _subrequest(call, listing_target, {"prefix": prefix, "delimiter": "/"})
         await authorise_in(subrequest, subrequest.snapshot(), "GET")
-        limit = limits.LISTING_LIMIT_MAX if is_named else 1
+        limit = limits.LISTING_LIMIT_MAX if has_slash else 1
         query = ListQuery(prefix=prefix, delimiter="/", limit=limit)
         page = await call.store.list_objects(call.account, call.container, query)
         if prefix and not page.rows:
             raise SwiftError(404)
     except SwiftError as error:
-        return await _failed(call, web, error)
-    if not is_named:
+        return await _failed(call, settings, error)
+    if not has_slash:
         return _with_slash(call)
     path = f"/v1/{call.account}/{call.container}"
     root, link_query = call.signed_prefix or ("", "")
-    body = web_listing.render(web, path, prefix, page.rows, root=root, query=link_query)
+    body = web_listing.render(settings, path, prefix, page.rows, root=root, query=link_query)
     headers = [HTML, web_listing.POLICY]
     if call.method == "HEAD":
         return Response(200, headers, length=len(body))
     return Response(200, headers, body)
 
 
-async def _failed(call: Call, web: Web, error: Refused) -> Response:
+async def _failed(call: Call, settings: Web, error: Refused) -> Response:
     """Serve the site's error page if the caller may read one, or raise the error."""
     status = status_of(error)
-    if not web.error_suffix or status not in WITH_PAGES:
+    if not settings.error_suffix or status not in WITH_PAGES:
         raise error
-    name = f"{status}{web.error_suffix}"
+    name = f"{status}{settings.error_suffix}"
     try:
         page = await _page(call, name, whole=True)
     except Refused:

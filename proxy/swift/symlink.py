@@ -78,9 +78,9 @@ async def put(call: Call) -> Response:
     if call.request.body.length != 0 and await call.request.body.read():
         raise SwiftError(400, "Symlink requests require a zero byte body")
     target = target_of(call)
-    plan = draft.draft_of(call.headers, call.name, call.now_us)
-    content_type = plan.content_type if b"content-type" in call.headers else CONTENT_TYPE
-    attributes = plan.attributes
+    link_draft = draft.draft_of(call.headers, call.name, call.now_us)
+    content_type = link_draft.content_type if b"content-type" in call.headers else CONTENT_TYPE
+    attributes = link_draft.attributes
     attributes[LINK] = f"{target.where.container}/{target.where.name}"
     if target.account:
         attributes[LINK_ACCOUNT] = target.account
@@ -98,7 +98,7 @@ async def put(call: Call) -> Response:
             content_type = target_object.record.content_type
 
     def finish(digest: BodyDigest) -> Draft:
-        return Draft(content_type, attributes, plan.expires_s, etag=digest.md5 + LINK_SUFFIX)
+        return Draft(content_type, attributes, link_draft.expires_s, etag=digest.md5 + LINK_SUFFIX)
 
     await check_quota(call, call.account, call.container, 0)
     check = at_commit(call, call.where, condition.write_check(call.headers))

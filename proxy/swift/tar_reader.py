@@ -98,21 +98,21 @@ class _Bzip2:
 INFLATERS = {"tar": None, "tar.gz": _Gzip, "tar.bz2": _Bzip2}
 
 
-async def inflated(body: AsyncIterator[bytes], form: str) -> AsyncIterator[bytes]:
+async def inflated(body: AsyncIterator[bytes], archive_format: str) -> AsyncIterator[bytes]:
     """Yield the decompressed bytes of an archive.
 
-    `form` is tar, tar.gz or tar.bz2. Concatenated streams are supported, because parallel
+    `archive_format` is tar, tar.gz or tar.bz2. Concatenated streams are supported, because parallel
     compressors write them.
 
     Raises:
         Refused: "BadArchive" if the compressed data is corrupt or truncated.
     """
-    maker = INFLATERS[form]
-    if maker is None:
+    inflater_class = INFLATERS[archive_format]
+    if inflater_class is None:
         async for chunk in body:
             yield chunk
         return
-    inflater: _Inflater = maker()
+    inflater: _Inflater = inflater_class()
     async for chunk in body:
         data = chunk
         try:
@@ -122,7 +122,7 @@ async def inflated(body: AsyncIterator[bytes], form: str) -> AsyncIterator[bytes
                     data = (inflater.unused_data + data).lstrip(b"\0")
                     if not data:
                         break
-                    inflater = maker()
+                    inflater = inflater_class()
                 await yield_to_others()  # A few input bytes can expand to gigabytes.
                 yield inflater.pull(data)
                 data = b""

@@ -98,38 +98,38 @@ def _expiry(text: str) -> int:
     raise ValueError("bad expiry")
 
 
-def _texts(ticket: Ticket, method: str, target: Target) -> Iterator[bytes]:
+def _texts(url_params: Ticket, method: str, target: Target) -> Iterator[bytes]:
     """Yield the candidate texts that a valid signature may cover."""
     base = f"/v1/{target.account}/{target.container}/"
-    path = base + target.name if ticket.prefix is None else f"prefix:{base}{ticket.prefix}"
+    path = base + target.name if url_params.prefix is None else f"prefix:{base}{url_params.prefix}"
     methods = ("HEAD", "GET", "POST", "PUT") if method == "HEAD" else (method,)
     for signed in methods:
-        text = f"{signed}\n{ticket.expires_s}\n{path}"
-        if ticket.ip_range:
-            text = f"ip={ticket.ip_range}\n{text}"
+        text = f"{signed}\n{url_params.expires_s}\n{path}"
+        if url_params.ip_range:
+            text = f"ip={url_params.ip_range}\n{text}"
         yield text.encode()
 
 
-def in_force(ticket: Ticket, target: Target, *, now_s: float, peer: str) -> bool:
+def in_force(url_params: Ticket, target: Target, *, now_s: float, peer: str) -> bool:
     """Return True if the expiry, prefix and client address allow the request.
 
     The signature is not checked here.
     """
-    is_web_root = bool(target.container) and not target.name and ticket.prefix == ""
-    if ticket.expires_s <= now_s or not (target.name.strip("/") or is_web_root):
+    is_web_root = bool(target.container) and not target.name and url_params.prefix == ""
+    if url_params.expires_s <= now_s or not (target.name.strip("/") or is_web_root):
         return False
-    if ticket.prefix is not None and not target.name.startswith(ticket.prefix):
+    if url_params.prefix is not None and not target.name.startswith(url_params.prefix):
         return False
-    if ticket.ip_range:
+    if url_params.ip_range:
         try:
-            return ipaddress.ip_address(peer) in ipaddress.ip_network(ticket.ip_range)
+            return ipaddress.ip_address(peer) in ipaddress.ip_network(url_params.ip_range)
         except ValueError:
             return False
     return True
 
 
 def signed_by(
-    ticket: Ticket, method: str, target: Target, keys: Mapping[str, list[str]]
+    url_params: Ticket, method: str, target: Target, keys: Mapping[str, list[str]]
 ) -> str | None:
     """Return the scope in `keys` whose key produced the signature, or None.
 
@@ -138,9 +138,9 @@ def signed_by(
     matched_scope: str | None = None
     for scope, secrets in keys.items():
         for secret in secrets:
-            for text in _texts(ticket, method, target):
-                actual = hmac.digest(secret.encode(), text, ticket.algorithm)
-                if hmac.compare_digest(actual, ticket.digest):
+            for text in _texts(url_params, method, target):
+                actual = hmac.digest(secret.encode(), text, url_params.algorithm)
+                if hmac.compare_digest(actual, url_params.digest):
                     matched_scope = matched_scope or scope
     return matched_scope
 
@@ -164,7 +164,7 @@ def disposition(kind: str, filename: str) -> str:
 
 
 def filter_response_headers(
-    headers: list[tuple[str, str]], ticket: Ticket, name: str, expires: str
+    headers: list[tuple[str, str]], url_params: Ticket, name: str, expires: str
 ) -> list[tuple[str, str]]:
     """Return the response headers for a successful GET or HEAD.
 
@@ -180,10 +180,10 @@ def filter_response_headers(
             not lower.startswith("x-object-meta-") or lower.startswith(PUBLIC)
         ):
             visible_headers.append((header, value))
-    if ticket.inline:
-        value = disposition("inline", ticket.filename) if ticket.filename else "inline"
-    elif ticket.filename:
-        value = disposition("attachment", ticket.filename)
+    if url_params.inline:
+        value = disposition("inline", url_params.filename) if url_params.filename else "inline"
+    elif url_params.filename:
+        value = disposition("attachment", url_params.filename)
     else:
         value = existing or disposition("attachment", name.rstrip("/").rpartition("/")[2])
     value = value.replace("\r", "%0D").replace("\n", "%0A")

@@ -22,9 +22,9 @@ Handler = Callable[[Call], Awaitable[Response]]
 
 def invalid(call: Call) -> SwiftError:
     """Return a 401 error that does not reveal which check failed."""
-    refused = unauthorized(call.account)
+    challenge = unauthorized(call.account)
     text = "" if call.method == "HEAD" else tempurl.INVALID
-    return SwiftError(401, text, headers=refused.headers, html=True)
+    return SwiftError(401, text, headers=challenge.headers, html=True)
 
 
 async def serve(call: Call, handler: Handler | None) -> Response:
@@ -34,7 +34,7 @@ async def serve(call: Call, handler: Handler | None) -> Response:
         SwiftError: 401 for an invalid URL, or 400 for a manifest or symlink upload or a version ID.
     """
     try:
-        ticket = tempurl.read_ticket(call.params)
+        url_params = tempurl.read_ticket(call.params)
     except ValueError:
         raise invalid(call) from None
     target = Target(call.account, call.container, call.name)
@@ -42,10 +42,10 @@ async def serve(call: Call, handler: Handler | None) -> Response:
     if (
         handler is None
         or call.method not in tempurl.METHODS
-        or not tempurl.in_force(ticket, target, now_s=now_s, peer=call.request.peer)
+        or not tempurl.in_force(url_params, target, now_s=now_s, peer=call.request.peer)
     ):
         raise invalid(call)
-    scope = tempurl.signed_by(ticket, call.method, target, await keys_by_scope(call))
+    scope = tempurl.signed_by(url_params, call.method, target, await keys_by_scope(call))
     if scope is None:
         raise invalid(call)
     if call.method in {"PUT", "POST"}:
@@ -66,19 +66,19 @@ async def serve(call: Call, handler: Handler | None) -> Response:
         return await handler(request)
 
     try:
-        if ticket.prefix is not None and call.method in READS:
-            call.signed_prefix = SignedPrefix(ticket.prefix, tempurl.link_query(params))
+        if url_params.prefix is not None and call.method in READS:
+            call.signed_prefix = SignedPrefix(url_params.prefix, tempurl.link_query(params))
             response = await static_web.serve(call, plain)
         else:
             response = await plain(call)
     except RingstackError as error:
         response = response_of(error)
     if call.signed_prefix is not None and (not call.name or call.name.endswith("/")):
-        ticket = ticket._replace(inline=True)  # A listing or an index page is not a download.
+        url_params = url_params._replace(inline=True)  # A listing or an index page is not a download.
     if call.method in {"GET", "HEAD"} and response.status < 300:
-        expires = http_date(ticket.expires_s * 1_000_000)
+        expires = http_date(url_params.expires_s * 1_000_000)
         response.headers = tempurl.filter_response_headers(
-            response.headers, ticket, call.name, expires
+            response.headers, url_params, call.name, expires
         )
     return response
 

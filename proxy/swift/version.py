@@ -68,14 +68,14 @@ async def restore(call: Call) -> Response:
     source_version = await find(call, source)
     await check_quota(call, call.account, call.container, source_version.record.body_size)
     # The expiry applied to the object name, not to this version.
-    plan = draft_of(source_version.record)._replace(expires_s=0)
+    restored_draft = draft_of(source_version.record)._replace(expires_s=0)
     # As with S3's CopyObject, the new version does not inherit the old version's grants.
     for attribute in (acl.ATTRIBUTE, ownership.OWNER_ATTRIBUTE):
-        plan.attributes.pop(attribute, None)
-    if TAGS in plan.attributes and not await may_copy_tags(call, source, plan.attributes[TAGS]):
-        del plan.attributes[TAGS]
+        restored_draft.attributes.pop(attribute, None)
+    if TAGS in restored_draft.attributes and not await may_copy_tags(call, source, restored_draft.attributes[TAGS]):
+        del restored_draft.attributes[TAGS]
     check = at_commit(call, where, condition.write_check(call.headers))
-    stored = await call.store.copy_object(source_version, where, plan, check=check)
+    stored = await call.store.copy_object(source_version, where, restored_draft, check=check)
     etag, modified = condition.record_etags(stored.record)[0], http_date(stored.record.modified_us)
     headers = [HTML, ("Etag", etag), ("Last-Modified", modified)]
     return Response(201, headers + versioning.headers_of(stored.record))

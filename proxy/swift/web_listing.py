@@ -69,17 +69,17 @@ def web_of(attributes: Mapping[str, str]) -> Web:
 
 
 def render(
-    web: Web, path: str, prefix: str, rows: Iterable[ObjectRow], *, root: str = "", query: str = ""
+    settings: Web, path: str, prefix: str, rows: Iterable[ObjectRow], *, root: str = "", query: str = ""
 ) -> bytes:
     """Render the HTML listing of a folder.
 
     `path` is the container's decoded path. `prefix` is the folder: empty, or ending in a slash.
     For a temporary URL, `query` is appended to every link, and no link leads above `root`.
     """
-    title = escape(f"Listing of {web.label or path}/{prefix}")
+    title = escape(f"Listing of {settings.label or path}/{prefix}")
     style = STYLE
-    if web.css:
-        style = f'<link rel="stylesheet" type="text/css" href="{escape(_css(web.css, prefix))}" />'
+    if settings.css:
+        style = f'<link rel="stylesheet" type="text/css" href="{escape(_css(settings.css, prefix))}" />'
     folders, objects = [], []
     if len(prefix) > len(root):
         folders.append(_row('id="parent" class="item"', "../" + escape(query), "../"))

@@ -96,18 +96,18 @@ def check(
     violations.
     """
     tuning = SMALL._replace(broken=broken)
-    work, recorded = record(seed, steps, tuning)
-    report = Report(seed, points=len(recorded), steps=work.counts, wrong=list(work.wrong))
+    workload, recorded = record(seed, steps, tuning)
+    report = Report(seed, points=len(recorded), steps=workload.counts, wrong=list(workload.wrong))
     stride = max(1, len(recorded) // points) if points else 1
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     chosen = range(0, len(recorded), stride)
     for done, number in enumerate(chosen):
         if len(report.wrong) >= enough:
             break
         report.tried += 1
-        for world in recorded[number].crashes(chance):
+        for world in recorded[number].crashes(rng):
             report.crashes += 1
-            trial = Trial(number, world, recorded[number].expected, chance.random() < 0.2)
+            trial = Trial(number, world, recorded[number].expected, rng.random() < 0.2)
             report.wrong += [f"point {number}: {violation}" for violation in recover(seed, trial)]
         if progress is not None:
             progress(done + 1, len(chosen))
@@ -118,16 +118,16 @@ def record(
     seed: int, steps: int, tuning: Tuning, kinds: Sequence[tuple[str, int]] = STEPS
 ) -> tuple[Workload, list[Point]]:
     """Run the workload once and return it with its recorded crash points."""
-    work = Workload(seed, kinds)
-    objects = CrashObjects({}, random.Random(seed + 1), work.expected)
+    workload = Workload(seed, kinds)
+    objects = CrashObjects({}, random.Random(seed + 1), workload.expected)
 
     async def run(env: SimEnv) -> None:
-        work.volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), tuning))
-        await perform(work, steps)
+        workload.volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), tuning))
+        await perform(workload, steps)
         objects.point()
 
     in_virtual_time(run, seed)
-    return work, objects.points
+    return workload, objects.points
 
 
 def recover(seed: int, trial: Trial) -> list[str]:
@@ -143,22 +143,22 @@ def recover(seed: int, trial: Trial) -> list[str]:
 
 async def verify(volumes: StoreVolumes, trial: Trial) -> list[str]:
     """Check every volume and snapshot, then check the volumes after further writes."""
-    wrong = []
+    violations = []
     for name, allowed in trial.expected.volumes.items():
-        wrong += await _verify_volume(volumes, name, allowed, long=trial.long)
+        violations += await _verify_volume(volumes, name, allowed, long=trial.long)
     for key, allowed in trial.expected.snapshots.items():
         content = await _attempt(_read_snapshot(volumes, *key))
-        wrong += _violations(f"snapshot {key}", allowed, content)
-    return wrong
+        violations += _violations(f"snapshot {key}", allowed, content)
+    return violations
 
 
 async def _verify_volume(
     volumes: StoreVolumes, name: str, allowed: Allowed, *, long: bool
 ) -> list[str]:
     content = await _attempt(_read_volume(volumes, name))
-    wrong = _violations(f"volume {name}", allowed, content)
-    if wrong or content is None or isinstance(content, str):
-        return wrong
+    violations = _violations(f"volume {name}", allowed, content)
+    if violations or content is None or isinstance(content, str):
+        return violations
     after = await _attempt(_write_and_reattach(volumes, name, long=long))
     if isinstance(after, str) or after is None:
         return [f"volume {name} is unusable after recovery: {after}"]
@@ -171,8 +171,8 @@ async def _verify_volume(
 
 
 def _violations(subject: str, allowed: Allowed, content: Content | str | None) -> list[str]:
-    wrong = content if isinstance(content, str) else allowed.violation(content)
-    return [f"{subject} {wrong}"] if wrong else []
+    violations = content if isinstance(content, str) else allowed.violation(content)
+    return [f"{subject} {violations}"] if violations else []
 
 
 async def _attempt(work: Coroutine[Any, Any, Content]) -> Content | str | None:

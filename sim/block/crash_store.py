@@ -48,32 +48,32 @@ class Change(NamedTuple):
 
     def apply(self, world: World) -> None:
         """Apply the change to `world`, raising the same errors as the real store."""
-        room = world.get(self.volume)
+        objects = world.get(self.volume)
         if self.kind == "make":
             world.setdefault(self.volume, {})
             return
-        if room is None:
+        if objects is None:
             raise NotFound("NoSuchContainer", f"there is no volume {self.volume}")
         if self.kind == "drop":
-            if room:
+            if objects:
                 raise Conflict("ContainerNotEmpty", f"volume {self.volume} is not empty")
             del world[self.volume]
             return
-        self._apply_in(world, room)
+        self._apply_in(world, objects)
 
-    def _apply_in(self, world: World, room: dict[str, Stored]) -> None:
-        existing = room.get(self.name)
+    def _apply_in(self, world: World, objects: dict[str, Stored]) -> None:
+        existing = objects.get(self.name)
         if self.kind == "remove":
             if existing is None:
                 raise NotFound("NoSuchObject", f"there is no {self.name}")
-            world[self.volume] = {k: v for k, v in room.items() if k != self.name}
+            world[self.volume] = {k: v for k, v in objects.items() if k != self.name}
             return
         if self.kind == "add" and existing is not None:
             raise PreconditionFailed("Exists", f"{self.name} exists")
         if self.kind == "swap" and (existing is None or existing.tag != self.tag):
             raise PreconditionFailed("Changed", f"{self.name} has changed")
         tag = hashlib.md5(self.body, usedforsecurity=False).hexdigest()
-        world[self.volume] = {**room, self.name: Stored(self.body, self.mark, tag)}
+        world[self.volume] = {**objects, self.name: Stored(self.body, self.mark, tag)}
 
 
 class Point(NamedTuple):
@@ -83,25 +83,25 @@ class Point(NamedTuple):
     in_flight: tuple[Change, ...]
     expected: Any
 
-    def crashes(self, chance: random.Random) -> list[World]:
+    def crashes(self, rng: random.Random) -> list[World]:
         """Return possible stored states after a crash at this point.
 
         Each state has a subset of the in-flight changes applied in random order.
         """
         number = len(self.in_flight)
-        picks = list(itertools.product((False, True), repeat=number)) if number < 6 else []
-        if not picks or len(picks) > SUBSETS_MAX:
+        subsets = list(itertools.product((False, True), repeat=number)) if number < 6 else []
+        if not subsets or len(subsets) > SUBSETS_MAX:
             samples = [
-                tuple(chance.random() < 0.5 for _ in range(number)) for _ in range(SUBSETS_MAX - 2)
+                tuple(rng.random() < 0.5 for _ in range(number)) for _ in range(SUBSETS_MAX - 2)
             ]
-            picks = [(False,) * number, (True,) * number, *samples]
-        return [self._landed(pick, chance) for pick in picks]
+            subsets = [(False,) * number, (True,) * number, *samples]
+        return [self._landed(subset, rng) for subset in subsets]
 
-    def _landed(self, pick: tuple[bool, ...], chance: random.Random) -> World:
+    def _landed(self, subset: tuple[bool, ...], rng: random.Random) -> World:
         world = dict(self.world)
-        landed = [change for change, lands in zip(self.in_flight, pick, strict=True) if lands]
-        chance.shuffle(landed)
-        for change in landed:
+        applied = [change for change, applies in zip(self.in_flight, subset, strict=True) if applies]
+        rng.shuffle(applied)
+        for change in applied:
             try:
                 change.apply(world)
             except (NotFound, PreconditionFailed, Conflict):
@@ -136,12 +136,12 @@ class CrashObjects:
     def __init__(
         self,
         world: World,
-        chance: random.Random,
+        rng: random.Random,
         expected: Callable[[], Any] | None = None,
     ) -> None:
         self.world = world
         self.points: list[Point] = []
-        self._chance = chance
+        self._chance = rng
         self._expected = expected
         self._in_flight: dict[int, Change] = {}
         self._count = itertools.count()
@@ -149,8 +149,8 @@ class CrashObjects:
     def point(self) -> None:
         """Record a crash point."""
         if self._expected is not None:
-            flying = tuple(self._in_flight.values())
-            self.points.append(Point(dict(self.world), flying, self._expected()))
+            in_flight = tuple(self._in_flight.values())
+            self.points.append(Point(dict(self.world), in_flight, self._expected()))
 
     async def _wait(self) -> None:
         await asyncio.sleep(self._chance.random() * DELAY_S if self._expected else 0)
@@ -165,10 +165,10 @@ class CrashObjects:
         number = next(self._count)
         self._in_flight[number] = change
         self.point()
-        lost = self._chance.random() < UNKNOWN
+        outcome_unknown = self._chance.random() < UNKNOWN
         try:
             await self._wait()
-            if lost and self._chance.random() < 0.5:
+            if outcome_unknown and self._chance.random() < 0.5:
                 self._apply_late(number, change)
                 raise UnknownOutcome(
                     "UnknownOutcome", "it is unknown whether the operation took effect"
@@ -178,11 +178,11 @@ class CrashObjects:
         except asyncio.CancelledError:
             self._apply_late(number, change)
             raise
-        if stored is not None and not lost:
+        if stored is not None and not outcome_unknown:
             stored()
         self.point()
         await self._wait()
-        if lost:
+        if outcome_unknown:
             raise UnknownOutcome(
                 "UnknownOutcome", "it is unknown whether the operation took effect"
             )
@@ -205,10 +205,10 @@ class CrashObjects:
         self.point()
 
     def _volume_objects(self, volume: str) -> dict[str, Stored]:
-        room = self.world.get(volume)
-        if room is None:
+        objects = self.world.get(volume)
+        if objects is None:
             raise NotFound("NoSuchContainer", f"there is no volume {volume}")
-        return room
+        return objects
 
     # -- Objects protocol -------------------------------------------------------------------------
 
@@ -294,5 +294,5 @@ class CrashObjects:
 
     async def names(self, volume: str, prefix: str, after: str, limit: int) -> list[str]:
         await self._wait()
-        room = sorted(name for name in self._volume_objects(volume) if name.startswith(prefix))
-        return [name for name in room if name > after][:limit]
+        objects = sorted(name for name in self._volume_objects(volume) if name.startswith(prefix))
+        return [name for name in objects if name > after][:limit]

@@ -87,10 +87,10 @@ class VolumeModel:
 
         Later writes count as lost. Return a violation message, or None.
         """
-        wrong = self.allowed().violation(actual)
+        violation = self.allowed().violation(actual)
         self.history = [actual]
         self.flushed = 0
-        return wrong
+        return violation
 
 
 def block_data(number: int, count: int) -> bytes:

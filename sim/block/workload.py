@@ -228,14 +228,14 @@ class Workload:
         models = [self._models[member] for member in pair]
         for key, model, low in zip(keys, models, before, strict=True):
             self._snapshots[key] = Allowed(MAY, model.history, low, 1 << 30)
-        began = len(self.flush_log)
-        cutting = asyncio.get_running_loop().create_task(self._volumes().snapshot_group(keys))
-        while not cutting.done() and self._chance.random() < 0.9:
+        first_flush = len(self.flush_log)
+        snapshot_task = asyncio.get_running_loop().create_task(self._volumes().snapshot_group(keys))
+        while not snapshot_task.done() and self._chance.random() < 0.9:
             member = self._chance.choice(pair)
             await self._write(member)
             await self._flush(member)
         try:
-            await cutting
+            await snapshot_task
         except UnknownOutcome:
             for key in keys:
                 await self._drop_snapshot(key)
@@ -244,7 +244,7 @@ class Workload:
             await self._fix_snapshot_content(key, model)
             for key, model in zip(keys, models, strict=True)
         ]
-        self._check_cut(pair, contents, self.flush_log[began:])
+        self._check_cut(pair, contents, self.flush_log[first_flush:])
 
     async def _fix_snapshot_content(self, key: tuple[str, str], model: VolumeModel) -> Content:
         """Read a snapshot for the first time and fix that as its expected content."""
@@ -252,9 +252,9 @@ class Workload:
         content = await self._content(view)
         await view.close()
         allowed = self._snapshots[key]._replace(high=model.issued)
-        wrong = "is torn" if content is None else allowed.violation(content)
-        if wrong or content is None:
-            self.wrong.append(f"snapshot {key} {wrong}")
+        violation = "is torn" if content is None else allowed.violation(content)
+        if violation or content is None:
+            self.wrong.append(f"snapshot {key} {violation}")
             content = model.content
         self._snapshots[key] = Allowed(MUST, [content], 0, 0)
         return content
@@ -287,9 +287,9 @@ class Workload:
         Unflushed writes of the old attachment may be lost.
         """
         old, model = self._disks[name], self._models[name]
-        rival = asyncio.get_running_loop().create_task(self._write_as_old_owner(name))
+        old_writer = asyncio.get_running_loop().create_task(self._write_as_old_owner(name))
         disk = await self._attach(name, "another")
-        await rival
+        await old_writer
         await self._adopt(name, disk, model)
         if await self._stale_write_succeeds(old):
             self.wrong.append(f"a superseded attachment of {name} flushed successfully")
@@ -297,9 +297,9 @@ class Workload:
     async def _adopt(self, name: str, disk: LogDisk, model: VolumeModel) -> None:
         self._disks[name] = disk
         content = await self._content(disk)
-        wrong = "is torn" if content is None else model.reset_to(content)
-        if wrong:
-            self.wrong.append(f"after a take-over, volume {name} {wrong}")
+        violation = "is torn" if content is None else model.reset_to(content)
+        if violation:
+            self.wrong.append(f"after a take-over, volume {name} {violation}")
 
     async def _write_as_old_owner(self, name: str) -> None:
         """Keep writing through the old attachment during a takeover."""
@@ -366,9 +366,9 @@ class Workload:
         disk.abandon()
 
 
-async def perform(work: Workload, steps: int) -> None:
+async def perform(workload: Workload, steps: int) -> None:
     """Run the workload and record any RingstackError as a violation."""
     try:
-        await work.run(steps)
+        await workload.run(steps)
     except RingstackError as error:
-        work.wrong.append(f"the workload failed: {type(error).__name__} {error.code}: {error}")
+        workload.wrong.append(f"the workload failed: {type(error).__name__} {error.code}: {error}")

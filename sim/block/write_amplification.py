@@ -102,26 +102,26 @@ def amplification(
         volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), tuning))
         await volumes.create("v", blocks * BLOCK_BYTES)
         disk = await volumes.attach("v", "test")
-        chance, data, step = random.Random(seed), bytes(BLOCK_BYTES), tuning.batch_blocks
+        rng, data, step = random.Random(seed), bytes(BLOCK_BYTES), tuning.batch_blocks
         for block in range(0, blocks, step):
             await disk.write(block * BLOCK_BYTES, data * min(step, blocks - block))
         await disk.flush()
-        count, start, full = int(blocks * turns), (0, 0), list[float]()
+        count, start, fullness_samples = int(blocks * turns), (0, 0), list[float]()
         ledger = disk.window.progress.ledger
         for number in range(count):
             if number == count // 2:
                 start = (objects.logged, objects.checkpoint_bytes)
-            await disk.write(chance.randrange(blocks) * BLOCK_BYTES, data)
+            await disk.write(rng.randrange(blocks) * BLOCK_BYTES, data)
             if number % step == 0:
                 await disk.flush()
                 await disk.upkeep.idle()
                 if number > count // 2:
-                    full.append(ledger.live_blocks / (ledger.blocks - ledger.dead_blocks))
+                    fullness_samples.append(ledger.live_blocks / (ledger.blocks - ledger.dead_blocks))
         return Figures(
             count - count // 2,
             objects.logged - start[0],
             objects.checkpoint_bytes - start[1],
-            sum(full) / max(1, len(full)),
+            sum(fullness_samples) / max(1, len(fullness_samples)),
         )
 
     return in_virtual_time(run, seed)

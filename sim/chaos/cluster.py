@@ -142,16 +142,16 @@ class LiveCluster:
         first = self.nodes[0].installation
         now_us = RealEnv().wall_us()
         installation = node.installation
-        ticket = primary.create_token(first, now_us)
-        application = wire.JoinRequest(
-            join_token.decode_token(ticket)[1],
+        token = primary.create_token(first, now_us)
+        request = wire.JoinRequest(
+            join_token.decode_token(token)[1],
             Member(node.name, f"tls:{node.cluster_listen}", node.zone, 1),
             certificate_authority.ensure_node_key(installation.identity),
             tuple(str(installation.devices / f"d{n}") for n in range(self.device_count)),
             1,
             False,
         )
-        welcome = primary.admit(first, application, now_us)
+        response = primary.admit(first, request, now_us)
         config = msgspec.structs.replace(
             first.config(),
             listen=node.address,
@@ -160,7 +160,7 @@ class LiveCluster:
             cluster_listen=node.cluster_listen,
         )
         pem = primary.authority_pem(first.identity)
-        store_join_response(installation, config, pem, welcome)
+        store_join_response(installation, config, pem, response)
 
     def _draft(self, staged: Draft) -> Draft:
         """Return a draft with three replicas and the erasure policies that fit the nodes."""
@@ -176,12 +176,12 @@ class LiveCluster:
     def join_node(self) -> LiveNode:
         """Add a node with the real `node join` command."""
         node = self._add_node()
-        ticket = self.nodes[0].json("node", "token")
+        token = self.nodes[0].json("node", "token")
         node.command(
             "node",
             "join",
-            ticket["address"],
-            *("--token", ticket["token"], "--name", node.name, "--zone", str(node.zone)),
+            token["address"],
+            *("--token", token["token"], "--name", node.name, "--zone", str(node.zone)),
             *("--cluster-listen", node.cluster_listen, "--listen", node.address),
             *("--devices", str(self.device_count), "--objectd-count", "1"),
             *("--object-port", str(OBJECT_PORT), "--api-port", str(API_PORT), "--proxies", "1"),
@@ -253,9 +253,9 @@ class LiveCluster:
             await cluster.wait_up(LINK_S)
             tables = await fetch_all(cluster.targets)
             devices = [device.id for device in cluster.epoch.devices]
-            fills, gives = piece_work(cluster.epoch, tables, devices)
+            fills, handoffs = piece_work(cluster.epoch, tables, devices)
             differing = sum(len(range_work(cluster.epoch, tables, device)) for device in tables)
-            return Health(len(devices) - len(tables), len(fills), len(gives), differing)
+            return Health(len(devices) - len(tables), len(fills), len(handoffs), differing)
 
     async def repair_now(self) -> None:
         """Start a repair pass on every node."""

@@ -47,9 +47,9 @@ STEPS_PER_BATCH = 10
 class EventLog:
     """Event log that reports timestamped lines to a callback."""
 
-    def __init__(self, say: Callable[[str], None]) -> None:
+    def __init__(self, report: Callable[[str], None]) -> None:
         self.violations: list[str] = []
-        self._print = say
+        self._print = report
 
     def note(self, *parts: object) -> None:
         self.log_detail(" ".join(map(str, parts)))
@@ -61,8 +61,8 @@ class EventLog:
 class LiveCloudUnderTest:
     """Running cloud as seen by the test users."""
 
-    def __init__(self, installation: Installation, doors: Sequence[str], world: EventLog) -> None:
-        self._installation, self._endpoints = installation, doors
+    def __init__(self, installation: Installation, endpoints: Sequence[str], world: EventLog) -> None:
+        self._installation, self._endpoints = installation, endpoints
         self.world = world
         self._env = RealEnv()
 
@@ -96,8 +96,8 @@ class LiveCloudUnderTest:
     async def write_disks(self, rng: random.Random) -> AsyncIterator[tuple[str, bytes]]:
         """Yield nothing, because these hosts run no guests that could write."""
         del rng
-        nobody: tuple[tuple[str, bytes], ...] = ()
-        for disk_write in nobody:
+        no_writes: tuple[tuple[str, bytes], ...] = ()
+        for disk_write in no_writes:
             yield disk_write
 
 
@@ -172,7 +172,7 @@ class LiveDriver:
             while time.monotonic() < until:
                 await user.work(STEPS_PER_BATCH)
 
-        callers = [self._caller(User, PROJECTS[at % len(PROJECTS)]) for at in range(users)]
+        callers = [self._caller(User, PROJECTS[index % len(PROJECTS)]) for index in range(users)]
         await asyncio.gather(*map(days, callers))
 
     async def wait_until_idle(self) -> tuple[float, list[str]]:

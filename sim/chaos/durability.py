@@ -76,16 +76,16 @@ class Result(msgspec.Struct):
 class Check:
     """One durability test run on a cluster."""
 
-    def __init__(self, cluster: LiveCluster, options: Options, say: Progress) -> None:
+    def __init__(self, cluster: LiveCluster, options: Options, progress: Progress) -> None:
         self.cluster = cluster
         self.options = options
-        self.progress = say
+        self.progress = progress
         self.results: list[Result] = []
         self._rng = random.Random(options.seed)
         self._load: Load | None = None
         self._phase = 0
 
-    async def run(self, troubles: Sequence[FaultInjector]) -> list[Result]:
+    async def run(self, faults: Sequence[FaultInjector]) -> list[Result]:
         """Fill the cluster, then inject each fault in turn.
 
         Raises:
@@ -104,27 +104,27 @@ class Check:
         )
         self.progress(f"writing {options.objects} objects")
         await self._load.fill()
-        running = asyncio.create_task(self._load.run())
+        load_task = asyncio.create_task(self._load.run())
         try:
             await self._inject_fault(FaultInjector("none", "no trouble", lambda *_: None))
-            for trouble in troubles:
-                await self._inject_fault(trouble)
-                if running.done():
-                    running.result()
+            for fault in faults:
+                await self._inject_fault(fault)
+                if load_task.done():
+                    load_task.result()
             await self._audit_all()
         finally:
-            running.cancel()
-            await asyncio.gather(running, return_exceptions=True)
+            load_task.cancel()
+            await asyncio.gather(load_task, return_exceptions=True)
             self._load.endpoints.close()
         return self.results
 
     def _coded_policy(self) -> str:
         return "erasure-4-2" if self.cluster.first_count >= 6 else "erasure-2-1"
 
-    async def _inject_fault(self, trouble: FaultInjector) -> None:
+    async def _inject_fault(self, fault: FaultInjector) -> None:
         load = self._load
         assert load is not None
-        result = Result(trouble.title)
+        result = Result(fault.title)
         self.results.append(result)
         history, contenders = self._contend()
         load.new_tally()
@@ -134,19 +134,19 @@ class Check:
         loop = asyncio.get_running_loop()
         try:
             began = loop.time()
-            await asyncio.to_thread(trouble.begin, self.cluster, self._rng)
+            await asyncio.to_thread(fault.begin, self.cluster, self._rng)
             await asyncio.sleep(max(0.0, self.options.hold_s - (loop.time() - began)))
             healed = loop.time()
             await asyncio.to_thread(self.cluster.heal)
-            if trouble.after is not None:
-                await asyncio.to_thread(trouble.after, self.cluster)
+            if fault.after is not None:
+                await asyncio.to_thread(fault.after, self.cluster)
             await asyncio.sleep(AFTER_S)
             load.fault_ended()
-            tally = load.new_tally()
+            stats = load.new_tally()
             result.whole_after_s = await self._wait_replicated(load, healed)
         except RingstackError as error:
             result.failures.append(error.message)
-            tally = load.new_tally()
+            stats = load.new_tally()
             await asyncio.to_thread(self.cluster.heal)
             load.fault_ended()
         await stop(contenders)
@@ -154,7 +154,7 @@ class Check:
         if not result.failures:
             result.failures += await asyncio.to_thread(fsck, self.cluster)
         result.audited = await load.audit(min(self.options.audit, self.options.objects))
-        self._verify(result, trouble, tally, history)
+        self._verify(result, fault, stats, history)
         self.progress(line_of(result))
 
     def _contend(self) -> tuple[History, list[asyncio.Task[None]]]:
@@ -199,8 +199,8 @@ class Check:
             steady, steady_s = (steady + 1, steady_s) if health == last else (0, took_s)
             last = health
             if steady == STEADY and health.orphans_only:
-                unnamed = not await asyncio.to_thread(fsck, self.cluster)
-                if unnamed:
+                only_orphans = not await asyncio.to_thread(fsck, self.cluster)
+                if only_orphans:
                     load.go()
                     return steady_s
             load.go()
@@ -209,16 +209,16 @@ class Check:
                 return None
 
     def _verify(
-        self, result: Result, trouble: FaultInjector, tally: PhaseStats, history: History
+        self, result: Result, fault: FaultInjector, stats: PhaseStats, history: History
     ) -> None:
         load = self._load
         assert load is not None
-        result.operations = tally.operations
-        result.attempts_failed = tally.attempts_failed
-        result.longest_read_s = round(tally.longest_read_s, 2)
-        result.longest_write_s = round(tally.longest_write_s, 2)
-        result.p50_ms = round(tally.quantile_ms(0.5), 1)
-        result.p99_ms = round(tally.quantile_ms(0.99), 1)
+        result.operations = stats.operations
+        result.attempts_failed = stats.attempts_failed
+        result.longest_read_s = round(stats.longest_read_s, 2)
+        result.longest_write_s = round(stats.longest_write_s, 2)
+        result.p50_ms = round(stats.quantile_ms(0.5), 1)
+        result.p99_ms = round(stats.quantile_ms(0.99), 1)
         verdict = judge.check(history.by_key().items())
         result.history = "valid" if verdict.valid else "INVALID"
         if verdict.undecided:
@@ -228,11 +228,11 @@ class Check:
         result.failures += load.violations[:5]
         if load.violations[5:]:
             result.failures.append(f"and {len(load.violations) - 5} more")
-        longest_s = max(tally.longest_read_s, tally.longest_write_s)
-        if trouble.bounded and longest_s > self.options.window_s:
+        longest_s = max(stats.longest_read_s, stats.longest_write_s)
+        if fault.bounded and longest_s > self.options.window_s:
             result.failures.append(f"an operation took {longest_s:.1f} s")
-        if tally.given_up:
-            result.failures.append(f"{tally.given_up} operations were abandoned")
+        if stats.given_up:
+            result.failures.append(f"{stats.given_up} operations were abandoned")
         if result.whole_after_s is None and not result.failures:
             result.failures.append("not fully replicated in time")
 

@@ -99,9 +99,9 @@ class Load:
         self._busy = 0
         self._idle = asyncio.Event()
         self._idle.set()
-        each = -(-names // writers)
+        names_per_writer = -(-names // writers)
         self.writers = [
-            Writer(self, number, each, rate / writers, random.Random(f"{seed}/{number}"))
+            Writer(self, number, names_per_writer, rate / writers, random.Random(f"{seed}/{number}"))
             for number in range(writers)
         ]
 
@@ -211,13 +211,13 @@ class Writer:
             finally:
                 self._load.end()
             took_s = loop.time() - began
-            tally = self._load.tally
-            tally.operations += 1
-            tally.durations_s.append(took_s)
+            stats = self._load.tally
+            stats.operations += 1
+            stats.durations_s.append(took_s)
             if 0.6 <= drawn < 0.97:
-                tally.longest_write_s = max(tally.longest_write_s, took_s)
+                stats.longest_write_s = max(stats.longest_write_s, took_s)
             else:
-                tally.longest_read_s = max(tally.longest_read_s, took_s)
+                stats.longest_read_s = max(stats.longest_read_s, took_s)
 
     async def audit(self, count: int | None) -> int:
         """Verify `count` random names, or all names, including deleted ones."""
@@ -229,11 +229,11 @@ class Writer:
     # -- Operations -------------------------------------------------------------------------------
 
     async def _retry_until_response(
-        self, send: Send, size: int, unanswered: Callable[[float], None] | None
+        self, send: Send, size: int, on_unknown_outcome: Callable[[float], None] | None
     ) -> Response | None:
         """Try endpoints in turn until one responds, or return None after `GIVE_UP_S`.
 
-        `unanswered` is called for each attempt with an unknown outcome.
+        `on_unknown_outcome` is called for each attempt with an unknown outcome.
         """
         load, loop = self._load, asyncio.get_running_loop()
         deadline = loop.time() + GIVE_UP_S
@@ -248,8 +248,8 @@ class Writer:
                     return response
             except (Failed, OSError, TimeoutError):
                 pass
-            if unanswered is not None:
-                unanswered(load.open_until(loop.time()))
+            if on_unknown_outcome is not None:
+                on_unknown_outcome(load.open_until(loop.time()))
             load.tally.attempts_failed += 1
             load.endpoints.failed(number, loop.time())
             if loop.time() - began < 0.05:

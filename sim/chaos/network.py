@@ -107,15 +107,15 @@ class Network:
 
         Node -1 stands for the clients.
         """
-        fresh = set(pairs) - self._blocked
-        self._blocked |= fresh
-        for source in {source for source, _ in fresh}:
+        new_pairs = set(pairs) - self._blocked
+        self._blocked |= new_pairs
+        for source in {source for source, _ in new_pairs}:
             lines = [
                 (
                     f"neigh replace {self._place(target)} lladdr {NOWHERE} nud permanent dev "
                     f"{self._device(source)}"
                 )
-                for origin, target in sorted(fresh)
+                for origin, target in sorted(new_pairs)
                 if origin == source
             ]
             self._batch(source, lines)
@@ -174,17 +174,17 @@ def remove_leftovers() -> None:
     if not NAMESPACES.is_dir():
         return
     for path in NAMESPACES.glob(f"{PREFIX}-*-*"):
-        maker = path.name.split("-")[1]
-        if maker.isdigit() and not Path(f"/proc/{maker}").exists():
+        creator_pid = path.name.split("-")[1]
+        if creator_pid.isdigit() and not Path(f"/proc/{creator_pid}").exists():
             _remove(path.name)
 
 
 def ip(arguments: str) -> str:
     """Run `ip` and return its output. Raises Refused with its error message on failure."""
-    done = subprocess.run(["ip", *arguments.split()], capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise Refused("NetworkFailed", f"ip {arguments}: {done.stderr.strip()}")
-    return done.stdout
+    process = subprocess.run(["ip", *arguments.split()], capture_output=True, text=True, check=False)
+    if process.returncode:
+        raise Refused("NetworkFailed", f"ip {arguments}: {process.stderr.strip()}")
+    return process.stdout
 
 
 def _pids(name: str) -> list[int]:

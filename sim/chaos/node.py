@@ -175,13 +175,13 @@ class LiveNode:
             f"import urllib.request as r;print(r.urlopen('http://127.0.0.1:{port}/metrics', "
             "timeout=5).read().decode())"
         )
-        done = subprocess.run(
+        process = subprocess.run(
             self.network.command(self.number, sys.executable, "-c", fetch),
             capture_output=True,
             text=True,
             check=False,
         )
-        for line in done.stdout.splitlines():
+        for line in process.stdout.splitlines():
             if line.startswith("#"):
                 continue
             key, _, value = line.rpartition(" ")

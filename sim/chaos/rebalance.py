@@ -74,10 +74,10 @@ Disturb = Callable[[Figures, RebalanceMonitor], Awaitable[None]]
 class Rebalance:
     """One rebalance test run on a cluster."""
 
-    def __init__(self, cluster: LiveCluster, options: Options, say: Progress) -> None:
+    def __init__(self, cluster: LiveCluster, options: Options, progress: Progress) -> None:
         self.cluster = cluster
         self.options = options
-        self.progress = say
+        self.progress = progress
         self.results: list[Figures] = []
         self._rng = random.Random(options.seed)
         # Bytes copied by noded processes that have exited.
@@ -104,21 +104,21 @@ class Rebalance:
         )
         self.progress(f"writing {options.objects} objects")
         await load.fill()
-        running = asyncio.create_task(load.run())
+        load_task = asyncio.create_task(load.run())
         try:
             await self._wait_replicated()
             load.read_only = True
-            quiet = await self._measure_baseline(load)
-            await self._join(load, quiet, joiners)
+            baseline = await self._measure_baseline(load)
+            await self._join(load, baseline, joiners)
             await self._wait_replicated()
             load.read_only = False
-            quiet = await self._measure_baseline(load)
-            await self._leave(load, quiet)
+            baseline = await self._measure_baseline(load)
+            await self._leave(load, baseline)
             await load.pause()
             await self._audit(load)
         finally:
-            running.cancel()
-            await asyncio.gather(running, return_exceptions=True)
+            load_task.cancel()
+            await asyncio.gather(load_task, return_exceptions=True)
             load.endpoints.close()
         return self.results
 
@@ -145,95 +145,95 @@ class Rebalance:
         await asyncio.sleep(self.options.hold_s)
         return load.new_tally()
 
-    async def _join(self, load: Load, quiet: PhaseStats, joiners: int) -> None:
-        figures = Figures(f"{joiners} nodes join")
-        self.results.append(figures)
+    async def _join(self, load: Load, baseline: PhaseStats, joiners: int) -> None:
+        result = Figures(f"{joiners} nodes join")
+        self.results.append(result)
         for _ in range(joiners):
             await asyncio.to_thread(self.cluster.join_node)
-        await self._change(figures, load, quiet, None)
+        await self._change(result, load, baseline, None)
 
-    async def _leave(self, load: Load, quiet: PhaseStats) -> None:
-        leaver = self.cluster.nodes[1]
-        figures = Figures(f"{leaver.name} leaves; pause, kills")
-        self.results.append(figures)
-        for device in leaver.devices():
+    async def _leave(self, load: Load, baseline: PhaseStats) -> None:
+        leaving_node = self.cluster.nodes[1]
+        result = Figures(f"{leaving_node.name} leaves; pause, kills")
+        self.results.append(result)
+        for device in leaving_node.devices():
             await asyncio.to_thread(self._ring, "remove", str(device.id))
-        await self._change(figures, load, quiet, self._disturb)
+        await self._change(result, load, baseline, self._disturb)
 
     async def _change(
         self,
-        figures: Figures,
+        result: Figures,
         load: Load,
-        quiet: PhaseStats,
+        baseline: PhaseStats,
         disturb: Disturb | None,
     ) -> None:
         """Apply the staged ring change and measure it until it completes."""
         primary_node = self.cluster.nodes[0]
         plan = await asyncio.to_thread(primary_node.json, "ring", "plan")
-        figures.planned_bytes = int(plan["bytes"] or 0)
+        result.planned_bytes = int(plan["bytes"] or 0)
         before = await self._moved()
         load.new_tally()
         loop = asyncio.get_running_loop()
         began = loop.time()
         await asyncio.to_thread(self._ring, "apply", "--detach")
         try:
-            foretold = await self._watch(figures, disturb)
+            predicted_end = await self._watch(result, disturb)
         except RingstackError as error:
-            figures.failures.append(error.message)
-            foretold = None
-        figures.seconds = round(loop.time() - began, 1)
-        tally = load.new_tally()
-        figures.moved_bytes = await self._moved() - before
-        figures.written_bytes = tally.bytes_written * 3
-        if foretold is not None and disturb is None:
-            figures.eta_error = round(abs(foretold - loop.time()) / (loop.time() - began), 3)
-        self._verify(figures, tally, quiet)
-        self.progress(line_of(figures))
+            result.failures.append(error.message)
+            predicted_end = None
+        result.seconds = round(loop.time() - began, 1)
+        stats = load.new_tally()
+        result.moved_bytes = await self._moved() - before
+        result.written_bytes = stats.bytes_written * 3
+        if predicted_end is not None and disturb is None:
+            result.eta_error = round(abs(predicted_end - loop.time()) / (loop.time() - began), 3)
+        self._verify(result, stats, baseline)
+        self.progress(line_of(result))
 
-    async def _watch(self, figures: Figures, disturb: Disturb | None) -> float | None:
+    async def _watch(self, result: Figures, disturb: Disturb | None) -> float | None:
         """Wait until all data has moved and return the finish time predicted at 10%."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.options.whole_s * 3
-        foretold: float | None = None
+        predicted_end: float | None = None
         with self.cluster.links() as cluster:
-            watch = RebalanceMonitor(RingStore(self.cluster.nodes[0].installation.ring), cluster)
+            monitor = RebalanceMonitor(RingStore(self.cluster.nodes[0].installation.ring), cluster)
             await cluster.wait_up(5.0)
-            while (stand := await watch.progress()) is not None:
-                done = figures.planned_bytes - stand.left_bytes
-                if disturb is not None and done > figures.planned_bytes / 4:
-                    await disturb(figures, watch)
+            while (progress := await monitor.progress()) is not None:
+                done = result.planned_bytes - progress.left_bytes
+                if disturb is not None and done > result.planned_bytes / 4:
+                    await disturb(result, monitor)
                     disturb = None
                 if (
-                    foretold is None
-                    and stand.left_s is not None
-                    and done >= figures.planned_bytes / 10
+                    predicted_end is None
+                    and progress.left_s is not None
+                    and done >= result.planned_bytes / 10
                 ):
-                    foretold = loop.time() + stand.left_s
+                    predicted_end = loop.time() + progress.left_s
                 if loop.time() > deadline:
-                    raise Unavailable("NotMoved", f"{stand.left_bytes} bytes have not moved")
+                    raise Unavailable("NotMoved", f"{progress.left_bytes} bytes have not moved")
                 await asyncio.sleep(POLL_S)
         if disturb is not None:
-            figures.failures.append(
+            result.failures.append(
                 "the rebalance finished before faults could be injected: use more objects"
             )
-        return foretold
+        return predicted_end
 
-    async def _disturb(self, figures: Figures, watch: RebalanceMonitor) -> None:
+    async def _disturb(self, result: Figures, monitor: RebalanceMonitor) -> None:
         """Kill `ring follow`, pause, kill the primary node's noded, then resume."""
         primary_node = self.cluster.nodes[0]
         await asyncio.to_thread(primary_node.kill_command, "ring", "follow")
         await asyncio.to_thread(self._ring, "pause")
         # Let every node receive the pause and finish its current copies.
         await asyncio.sleep(3.0)
-        before = await watch.progress()
+        before = await monitor.progress()
         self._moved_before[primary_node.name] = await asyncio.to_thread(
             repair_bytes, primary_node
         ) + (self._moved_before.get(primary_node.name, 0))
         await asyncio.to_thread(primary_node.kill_daemon, "noded")
         await asyncio.sleep(PAUSED_S)
-        after = await watch.progress()
+        after = await monitor.progress()
         if before is not None and after is not None:
-            figures.paused_bytes = before.left_bytes - after.left_bytes
+            result.paused_bytes = before.left_bytes - after.left_bytes
         await asyncio.to_thread(self._ring, "resume")
 
     async def _moved(self) -> int:
@@ -246,25 +246,25 @@ class Rebalance:
     def _ring(self, *arguments: str) -> None:
         self.cluster.nodes[0].command("ring", *arguments)
 
-    def _verify(self, figures: Figures, tally: PhaseStats, quiet: PhaseStats) -> None:
+    def _verify(self, result: Figures, stats: PhaseStats, baseline: PhaseStats) -> None:
         load = self._load
         assert load is not None
-        figures.operations = tally.operations
-        figures.attempts_failed = tally.attempts_failed
-        figures.p99_quiet_ms = round(quiet.quantile_ms(0.99), 1)
-        figures.p99_ms = round(tally.quantile_ms(0.99), 1)
-        say = figures.failures.append
-        if figures.moved_share > MOVED_MAX:
-            say(f"{figures.moved_share:.3f} times the planned bytes moved")
-        if figures.eta_error is not None and figures.eta_error > ETA_MAX:
-            say(f"the estimated finish time was off by {figures.eta_error:.0%}")
-        if tally.attempts_failed or tally.given_up:
-            say(f"{tally.attempts_failed} requests failed")
-        if figures.p99_ms > max(P99_FLOOR_MS, P99_MAX * figures.p99_quiet_ms):
-            say(f"the 99th percentile went from {figures.p99_quiet_ms} to {figures.p99_ms} ms")
-        if (figures.paused_bytes or 0) > PAUSED_MAX * figures.planned_bytes:
-            say(f"{figures.paused_bytes} bytes moved while it was paused")
-        figures.failures += load.violations[:5]
+        result.operations = stats.operations
+        result.attempts_failed = stats.attempts_failed
+        result.p99_quiet_ms = round(baseline.quantile_ms(0.99), 1)
+        result.p99_ms = round(stats.quantile_ms(0.99), 1)
+        fail = result.failures.append
+        if result.moved_share > MOVED_MAX:
+            fail(f"{result.moved_share:.3f} times the planned bytes moved")
+        if result.eta_error is not None and result.eta_error > ETA_MAX:
+            fail(f"the estimated finish time was off by {result.eta_error:.0%}")
+        if stats.attempts_failed or stats.given_up:
+            fail(f"{stats.attempts_failed} requests failed")
+        if result.p99_ms > max(P99_FLOOR_MS, P99_MAX * result.p99_quiet_ms):
+            fail(f"the 99th percentile went from {result.p99_quiet_ms} to {result.p99_ms} ms")
+        if (result.paused_bytes or 0) > PAUSED_MAX * result.planned_bytes:
+            fail(f"{result.paused_bytes} bytes moved while it was paused")
+        result.failures += load.violations[:5]
 
     async def _audit(self, load: Load) -> None:
         load.violations.clear()
@@ -279,17 +279,17 @@ def repair_bytes(node: LiveNode) -> int:
     return int(node.metric("noded", "repair_bytes"))
 
 
-def line_of(figures: Figures) -> str:
+def line_of(result: Figures) -> str:
     """Format the measurements as a row of the report table."""
-    eta = "-" if figures.eta_error is None else f"{figures.eta_error:.0%}"
+    eta = "-" if result.eta_error is None else f"{result.eta_error:.0%}"
     text = (
-        f"{figures.change:<26} {figures.planned_bytes / 1e6:>8.1f} "
-        f"{figures.moved_bytes / 1e6:>8.1f} {figures.moved_share:>6.3f} "
-        f"{figures.seconds:>7.1f} {eta:>5} {figures.operations:>6} "
-        f"{figures.attempts_failed:>6} {figures.p99_quiet_ms:>8.0f} "
-        f"{figures.p99_ms:>6.0f}  {'ok' if figures.good else 'FAILED'}"
+        f"{result.change:<26} {result.planned_bytes / 1e6:>8.1f} "
+        f"{result.moved_bytes / 1e6:>8.1f} {result.moved_share:>6.3f} "
+        f"{result.seconds:>7.1f} {eta:>5} {result.operations:>6} "
+        f"{result.attempts_failed:>6} {result.p99_quiet_ms:>8.0f} "
+        f"{result.p99_ms:>6.0f}  {'ok' if result.good else 'FAILED'}"
     )
-    return "\n".join([text, *(f"    {failure}" for failure in figures.failures)])
+    return "\n".join([text, *(f"    {failure}" for failure in result.failures)])
 
 
 HEADER = (

@@ -192,7 +192,7 @@ async def create_bucket(endpoints: Endpoints, history: History) -> None:
         Failed: A request failed.
     """
     loop = asyncio.get_running_loop()
-    begun = [history.call("start", ENABLE, key, loop.time()) for key in KEY_NAMES]
+    operations = [history.call("start", ENABLE, key, loop.time()) for key in KEY_NAMES]
     async with s3_of(endpoints) as s3:
         lock = {"x-amz-bucket-object-lock-enabled": "true"}
         (await s3.request("PUT", CONTAINER, headers=lock)).expect()
@@ -203,14 +203,14 @@ async def create_bucket(endpoints: Endpoints, history: History) -> None:
                 "PUT", CONTAINER, query=query, body=rule, headers=content_md5_header(rule)
             )
         ).expect()
-    for operation in begun:
+    for operation in operations:
         operation.finish(loop.time(), h.OK)
 
 
 async def verify_final_state(endpoints: Endpoints, history: History) -> list[str]:
     """List and read all versions after healing, and return the violations."""
     loop = asyncio.get_running_loop()
-    wrong = []
+    violations = []
     async with s3_of(endpoints) as s3:
         for key in KEY_NAMES:
             operation = history.call("end", LIST, key, loop.time())
@@ -222,12 +222,12 @@ async def verify_final_state(endpoints: Endpoints, history: History) -> list[str
                 row: await _get_with_retries(s3, key, {"versionId": row.version_id}) for row in rows
             }
             # The lifecycle rule may have expired versions in the meantime.
-            left = listed(await _get_with_retries(s3, key, listing))
-            for row in left:
+            remaining = listed(await _get_with_retries(s3, key, listing))
+            for row in remaining:
                 etag = hashlib.md5(read[row].body, usedforsecurity=False).hexdigest()
                 if row.etag not in {MARKER, etag}:
-                    wrong.append(f"{key}: a version differs from the data written")
-    return wrong
+                    violations.append(f"{key}: a version differs from the data written")
+    return violations
 
 
 async def _get_with_retries(s3: S3Client, key: str, query: dict[str, str]) -> Response:

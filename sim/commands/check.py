@@ -97,14 +97,14 @@ def linear(
     as_json: bool,
 ) -> None:
     """Test that concurrent S3 and Swift requests are linearizable while daemons are killed."""
-    contest = LinearizabilityOptions(clients, seconds, keys, nemesis, seed)
+    options = LinearizabilityOptions(clients, seconds, keys, nemesis, seed)
     if PARTITION in nemesis and not nodes:
         raise click.UsageError("a network partition requires several nodes: use --nodes 3")
     with tempfile.TemporaryDirectory(prefix="ringstack-check-") as directory:
         if nodes:
-            outcome = on_nodes(Path(directory), nodes, contest)
+            outcome = on_nodes(Path(directory), nodes, options)
         else:
-            outcome = run_on_single_node(Path(directory), contest)
+            outcome = run_on_single_node(Path(directory), options)
     sys.exit(report(*outcome, as_json=as_json))
 
 
@@ -126,7 +126,7 @@ RULE_DAY_S = 2  # Length of a lifecycle day for the versioned bucket's rule.
 Outcome = tuple[History, History, list[str], dict[str, int]]
 
 
-def run_on_single_node(directory: Path, contest: LinearizabilityOptions) -> Outcome:
+def run_on_single_node(directory: Path, options: LinearizabilityOptions) -> Outcome:
     """Run the test against a single-node cloud like one that `ringstack up` creates."""
     installation = Installation(directory / "data")
     install(
@@ -142,13 +142,13 @@ def run_on_single_node(directory: Path, contest: LinearizabilityOptions) -> Outc
     installation.write_config(msgspec.structs.replace(config, lifecycle_day_s=RULE_DAY_S))
     supervisor = start(installation, detach=False)
     try:
-        return asyncio.run(run_clients([endpoints_of(installation)], [installation], contest))
+        return asyncio.run(run_clients([endpoints_of(installation)], [installation], options))
     finally:
         supervisor.terminate()
         supervisor.wait()
 
 
-def on_nodes(directory: Path, count: int, contest: LinearizabilityOptions) -> Outcome:
+def on_nodes(directory: Path, count: int, options: LinearizabilityOptions) -> Outcome:
     """Run the test against several nodes, each in its own network namespace."""
     with live_cluster(count, min(3, count), keep=False, quiet=True, directory=directory) as (
         cluster,
@@ -158,7 +158,7 @@ def on_nodes(directory: Path, count: int, contest: LinearizabilityOptions) -> Ou
             run_clients(
                 [node.endpoints() for node in cluster.nodes],
                 [node.installation for node in cluster.nodes],
-                contest,
+                options,
                 partition=cluster.any_partition,
             )
         )
@@ -224,10 +224,10 @@ def durable(
     options = durability.Options(
         objects, seed, hold_s=hold_s, window_s=window_s, whole_s=whole_s, rate=rate
     )
-    troubles = [trouble for trouble in FAULTS if trouble.kind in nemesis]
+    faults = [fault for fault in FAULTS if fault.kind in nemesis]
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
         say(durability.HEADER)
-        results = asyncio.run(durability.Check(cluster, options, say).run(troubles))
+        results = asyncio.run(durability.Check(cluster, options, say).run(faults))
     finish([result.good for result in results], durability.to_json(results) if as_json else "")
 
 
@@ -331,7 +331,7 @@ def endpoints_of(installation: Installation) -> Endpoints:
 async def run_clients(
     endpoints: Sequence[Endpoints],
     installations: Sequence[Installation],
-    contest: LinearizabilityOptions,
+    options: LinearizabilityOptions,
     *,
     partition: Partition | None = None,
 ) -> Outcome:
@@ -352,8 +352,8 @@ async def run_clients(
             if row["name"] != "supervisor"
         }
 
-    faults = LiveNemesis(pids, contest.nemesis, contest.seed, partition)
-    until = asyncio.get_running_loop().time() + contest.seconds
+    faults = LiveNemesis(pids, options.nemesis, options.seed, partition)
+    until = asyncio.get_running_loop().time() + options.seconds
     observed: dict[str, str | None] = {}
     workers = [
         LiveClient(
@@ -361,29 +361,29 @@ async def run_clients(
             endpoints[number % len(endpoints)],
             number,
             observed,
-            keys=contest.keys,
-            seed=contest.seed,
+            keys=options.keys,
+            seed=options.seed,
         )
-        for number in range(contest.clients)
+        for number in range(options.clients)
     ]
     ids: dict[tuple[str, str], str] = {}
-    keepers = [
+    version_clients = [
         live_versions.LiveVersionClient(
-            version_history, endpoints[number % len(endpoints)], number, ids, seed=contest.seed
+            version_history, endpoints[number % len(endpoints)], number, ids, seed=options.seed
         )
-        for number in range(max(2, contest.clients // VERSIONING_CLIENT_EVERY))
+        for number in range(max(2, options.clients // VERSIONING_CLIENT_EVERY))
     ]
     nemesis_task = asyncio.create_task(faults.run())
     await asyncio.gather(
         *(worker.run(until) for worker in workers),
-        *(version_client.run(until) for version_client in keepers),
+        *(version_client.run(until) for version_client in version_clients),
     )
     nemesis_task.cancel()
     await asyncio.gather(nemesis_task, return_exceptions=True)
-    wrong = [text for worker in workers for text in worker.violations]
-    wrong += [text for version_client in keepers for text in version_client.violations]
-    wrong += await live_versions.verify_final_state(endpoints[0], version_history)
-    return history, version_history, wrong, faults.done
+    violations = [text for worker in workers for text in worker.violations]
+    violations += [text for version_client in version_clients for text in version_client.violations]
+    violations += await live_versions.verify_final_state(endpoints[0], version_history)
+    return history, version_history, violations, faults.done
 
 
 async def create_test_container(endpoints: Endpoints) -> None:
@@ -397,17 +397,17 @@ async def create_test_container(endpoints: Endpoints) -> None:
 
 
 def report(
-    history: History, kept: History, wrong: list[str], faults: dict[str, int], *, as_json: bool
+    history: History, version_history: History, violations: list[str], faults: dict[str, int], *, as_json: bool
 ) -> int:
     """Check the histories, print the summary and result, and return the exit status."""
     began = time.monotonic()
     verdict = judge.check(history.by_key().items())
     if verdict.valid:
-        verdict = judge.check(kept.by_key().items(), versions.apply)
+        verdict = judge.check(version_history.by_key().items(), versions.apply)
     completed = [op for op in history.operations if op.outcome != h.UNKNOWN]
     conditional = sum(op.kind in h.CONDITIONAL for op in history.operations)
-    if wrong:
-        text = f"INVALID: {wrong[0]}"
+    if violations:
+        text = f"INVALID: {violations[0]}"
     elif verdict.operation is not None:
         text = f"INVALID: {verdict.key} cannot linearize {verdict.operation}"
     else:
@@ -419,9 +419,9 @@ def report(
         "conditional": conditional,
         "refused conditions": sum(op.outcome == h.REFUSED for op in completed),
         "names": len(history.by_key()),
-        "on versions": len(kept.operations),
-        "locked": sum(op.expected == versions.LOCKED for op in kept.operations),
-        "removals refused": sum(op.outcome == h.REFUSED for op in kept.operations),
+        "on versions": len(version_history.operations),
+        "locked": sum(op.expected == versions.LOCKED for op in version_history.operations),
+        "removals refused": sum(op.outcome == h.REFUSED for op in version_history.operations),
         **{f"faults: {kind}": count for kind, count in faults.items()},
         "judged in seconds": round(time.monotonic() - began, 1),
     }

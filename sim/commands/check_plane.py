@@ -107,29 +107,29 @@ def plane(
     options = Options(users, minutes, every_s, seed)
     try:
         with running(directory, database) as clouds:
-            verdict = asyncio.run(run_test(clouds, options, logged=logged))
+            result = asyncio.run(run_test(clouds, options, logged=logged))
     finally:
         if keep:
             click.echo(f"data is in {directory}", err=True)
         else:
             shutil.rmtree(directory, ignore_errors=True)
     if as_json:
-        click.echo(json.dumps(msgspec.to_builtins(verdict, str_keys=True), indent=2))
+        click.echo(json.dumps(msgspec.to_builtins(result, str_keys=True), indent=2))
     else:
-        show(verdict)
-    sys.exit(bool(verdict.wrong))
+        show(result)
+    sys.exit(bool(result.wrong))
 
 
-def show(verdict: PlaneResult) -> None:
+def show(result: PlaneResult) -> None:
     """Print the test result in human-readable form."""
-    answers = ", ".join(f"{count:,} x {code or 'none'}" for code, count in verdict.answers.items())
-    faults = ", ".join(f"{count} x {kind}" for kind, count in verdict.faults.items())
-    click.echo(f"{'answers':<20} {answers}")
+    responses = ", ".join(f"{count:,} x {code or 'none'}" for code, count in result.answers.items())
+    faults = ", ".join(f"{count} x {kind}" for kind, count in result.faults.items())
+    click.echo(f"{'answers':<20} {responses}")
     click.echo(f"{'faults':<20} {faults or 'none'}")
-    click.echo(f"{'at rest after':<20} {verdict.rest_s:.1f} s")
-    for violation in verdict.wrong:
+    click.echo(f"{'at rest after':<20} {result.rest_s:.1f} s")
+    for violation in result.wrong:
         click.echo(f"WRONG {violation}")
-    click.echo("verdict: " + ("INVALID" if verdict.wrong else "valid"))
+    click.echo("verdict: " + ("INVALID" if result.wrong else "valid"))
 
 
 @contextlib.contextmanager
@@ -169,11 +169,11 @@ def process(
 ) -> Iterator[int]:
     """Run a Ringstack module without a supervisor, and yield its PID once it is ready."""
     reader, writer = os.pipe()
-    more = {} if faults is None else {FAULTS_FILE: str(faults)}
+    extra_env = {} if faults is None else {FAULTS_FILE: str(faults)}
     with (installation.logs / f"{module}.log").open("ab") as log:
-        started = subprocess.Popen(
+        child = subprocess.Popen(
             [sys.executable, "-m", module, "--data", str(installation.data), *arguments],
-            env={**os.environ, **more, "RINGSTACK_READY_FD": str(writer), PARENT: str(os.getpid())},
+            env={**os.environ, **extra_env, "RINGSTACK_READY_FD": str(writer), PARENT: str(os.getpid())},
             pass_fds=(writer,),
             stdin=subprocess.DEVNULL,
             stdout=log,
@@ -183,12 +183,12 @@ def process(
     try:
         with os.fdopen(reader, "rb") as pipe:
             pipe.read()
-        installation.run.joinpath(f"{module}.pid").write_text(str(started.pid))
-        yield started.pid
+        installation.run.joinpath(f"{module}.pid").write_text(str(child.pid))
+        yield child.pid
     finally:
-        started.send_signal(signal.SIGCONT)
-        started.terminate()
-        started.wait()
+        child.send_signal(signal.SIGCONT)
+        child.terminate()
+        child.wait()
 
 
 def second_api_dir(first: Installation, data: Path) -> Installation:
@@ -202,8 +202,8 @@ def second_api_dir(first: Installation, data: Path) -> Installation:
     for directory in (second.data, second.run, second.logs):
         directory.mkdir(mode=0o700)
     daemons = {path for path in first.run.glob("*.sock") if not path.name.startswith("apid")}
-    later = {first.run / f"{name}.sock" for name in ("blockd", "meterd")}
-    for path in {*first.data.iterdir(), *daemons, *later} - not_shared:
+    late_sockets = {first.run / f"{name}.sock" for name in ("blockd", "meterd")}
+    for path in {*first.data.iterdir(), *daemons, *late_sockets} - not_shared:
         (second.data / path.relative_to(first.data)).symlink_to(path)
     second.write(config, first.secrets())
     return second
@@ -219,26 +219,26 @@ async def run_test(clouds: list[Installation], options: Options, *, logged: bool
 
     first = clouds[0]
     event_log = EventLog(say)
-    doors = [f"http://127.0.0.1:{cloud.config().api_port}" for cloud in clouds]
+    endpoints = [f"http://127.0.0.1:{cloud.config().api_port}" for cloud in clouds]
     url = first.config().database or f"sqlite+aiosqlite:///{first.data}/cloud.db"
     database = Database(url)
-    stage = LiveDriver(LiveCloudUnderTest(first, doors, event_log), database, options.seed)
+    driver = LiveDriver(LiveCloudUnderTest(first, endpoints, event_log), database, options.seed)
     try:
-        await stage.create_initial_resources()
-        faults = await run_with_faults(clouds, stage, options)
-        rest_s, stuck = await stage.wait_until_idle()
-        wrong = [f"stuck: {operation}" for operation in stuck] + await stage.checker.check(KEPT)
-        if rest_s > REST_S:
-            wrong.append(f"the cloud took {rest_s:.0f} s to converge")
-        wrong += await differences(first)
-        wrong += await stage.clear() + await differences(first)
+        await driver.create_initial_resources()
+        faults = await run_with_faults(clouds, driver, options)
+        converge_s, stuck = await driver.wait_until_idle()
+        violations = [f"stuck: {operation}" for operation in stuck] + await driver.checker.check(KEPT)
+        if converge_s > REST_S:
+            violations.append(f"the cloud took {converge_s:.0f} s to converge")
+        violations += await differences(first)
+        violations += await driver.clear() + await differences(first)
     finally:
         await database.close()
-    return PlaneResult(event_log.violations + wrong, dict(stage.ledger.answers), faults, rest_s)
+    return PlaneResult(event_log.violations + violations, dict(driver.ledger.answers), faults, converge_s)
 
 
 async def run_with_faults(
-    clouds: list[Installation], stage: LiveDriver, options: Options
+    clouds: list[Installation], driver: LiveDriver, options: Options
 ) -> dict[str, int]:
     """Run the workload under faults and return the fault counts by kind.
 
@@ -260,7 +260,7 @@ async def run_with_faults(
         )
     tasks = [asyncio.create_task(nemesis.run()) for nemesis in nemeses if options.every_s]
     try:
-        await stage.work(options.users, options.minutes * 60)
+        await driver.work(options.users, options.minutes * 60)
     finally:
         for task in tasks:
             task.cancel()

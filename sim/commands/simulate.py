@@ -102,28 +102,28 @@ def run_single_seed(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
 def run_seeds(first: int, count: int, broken: frozenset[str], *, as_json: bool) -> int:
     """Run seeds on all cores and report those that violate an invariant."""
     began = time.monotonic()
-    bad: list[Outcome] = []
+    failed: list[Outcome] = []
     done = operations = 0
     for outcome in outcomes(first, count, broken):
         done += 1
         operations += outcome.operations
         if outcome.problem:
-            bad.append(outcome)
+            failed.append(outcome)
             if not as_json:
                 click.echo(f"seed {outcome.seed}: {outcome.problem}")
         if not as_json and sys.stderr.isatty():
-            click.echo(f"{done}/{count} seeds, {len(bad)} failed", nl=False, err=True)
+            click.echo(f"{done}/{count} seeds, {len(failed)} failed", nl=False, err=True)
     seconds = time.monotonic() - began
     if as_json:
         report = {"seeds": done, "operations": operations, "seconds": seconds}
-        click.echo(json.dumps({**report, "bad": [o._asdict() for o in bad]}, indent=2))
+        click.echo(json.dumps({**report, "bad": [o._asdict() for o in failed]}, indent=2))
     else:
         click.echo(f"{done} seeds, {operations} operations, {seconds:.0f} s")
-        failed_count = "1 seed" if len(bad) == 1 else f"{len(bad)} seeds"
-        click.echo(f"{failed_count} violated an invariant" if bad else "all invariants held")
-        if bad:
-            click.echo(f"replay one with: {replay_command(bad[0].seed, broken)}")
-    return bool(bad)
+        failed_count = "1 seed" if len(failed) == 1 else f"{len(failed)} seeds"
+        click.echo(f"{failed_count} violated an invariant" if failed else "all invariants held")
+        if failed:
+            click.echo(f"replay one with: {replay_command(failed[0].seed, broken)}")
+    return bool(failed)
 
 
 def replay_command(seed: int, broken: frozenset[str]) -> str:
@@ -142,14 +142,14 @@ def outcomes(first: int, count: int, broken: frozenset[str]) -> Generator[Outcom
 
     The workers ignore Ctrl-C. This process handles it and kills them.
     """
-    deaf = (signal.SIGINT, signal.SIG_IGN)
-    with ProcessPoolExecutor(os.cpu_count(), initializer=signal.signal, initargs=deaf) as pool:
+    ignore_sigint = (signal.SIGINT, signal.SIG_IGN)
+    with ProcessPoolExecutor(os.cpu_count(), initializer=signal.signal, initargs=ignore_sigint) as pool:
         try:
-            due = deque(
+            futures = deque(
                 pool.submit(run_quietly, seed, broken) for seed in range(first, first + count)
             )
-            while due:
-                yield due.popleft().result()
+            while futures:
+                yield futures.popleft().result()
         except BaseException:
             for worker in multiprocessing.active_children():
                 worker.kill()  # Use SIGKILL, because the worker inherited a SIGTERM handler.

@@ -30,34 +30,34 @@ def run(
     if story not in {None, "all", *STORIES}:
         raise click.UsageError(f"--scenario must be `all` or one of {', '.join(STORIES)}")
     names = [] if story is None else list(STORIES) if story == "all" else [story]
-    plays = [Scenario(0, name, broken, log=log) for name in names] or [
+    scenarios = [Scenario(0, name, broken, log=log) for name in names] or [
         Scenario(seed, "", broken, calm, log) for seed in seeds
     ]
-    theatre = Runner(nodes)
+    runner = Runner(nodes)
     try:
-        return run_and_report(theatre, plays, as_json=as_json)
+        return run_and_report(runner, scenarios, as_json=as_json)
     finally:
-        theatre.close()
+        runner.close()
 
 
-def run_and_report(theatre: Runner, plays: list[Scenario], *, as_json: bool) -> int:
+def run_and_report(runner: Runner, scenarios: list[Scenario], *, as_json: bool) -> int:
     """Run the scenarios, print the results, and return 1 if an invariant was violated."""
-    began, bad, answers = time.monotonic(), 0, Counter[int]()
-    for outcome in theatre.outcomes(plays, os.cpu_count() or 1):
-        answers.update(outcome.answers)
-        bad += bool(outcome.wrong)
+    began, failed_count, status_counts = time.monotonic(), 0, Counter[int]()
+    for outcome in runner.outcomes(scenarios, os.cpu_count() or 1):
+        status_counts.update(outcome.answers)
+        failed_count += bool(outcome.wrong)
         if as_json:
             click.echo(msgspec.json.encode(outcome))
-        elif len(plays) == 1:
+        elif len(scenarios) == 1:
             show(outcome)
         else:
             others = f" (and {len(outcome.wrong) - 1} more)" if outcome.wrong[1:] else ""
             click.echo(f"{outcome.name}: {(outcome.wrong or ['ok'])[0]}{others}")
-    if not as_json and len(plays) > 1:
+    if not as_json and len(scenarios) > 1:
         seconds = time.monotonic() - began
-        click.echo(f"{len(plays)} scenarios, {answers.total()} requests, {seconds:.0f} s")
-        click.echo(f"{bad} violated an invariant" if bad else "all invariants held")
-    return bool(bad)
+        click.echo(f"{len(scenarios)} scenarios, {status_counts.total()} requests, {seconds:.0f} s")
+        click.echo(f"{failed_count} violated an invariant" if failed_count else "all invariants held")
+    return bool(failed_count)
 
 
 def show(outcome: Outcome) -> None:

@@ -72,12 +72,12 @@ class Connection(sqlite.Connection):
             self._conn.execute("PRAGMA busy_timeout=0")
             self._patient = False
         loop = asyncio.get_running_loop()
-        until = loop.time() + BUSY_S
+        deadline = loop.time() + BUSY_S
         while True:
             try:
                 return begin()
             except sqlite3.OperationalError as error:
-                if "locked" not in str(error) or loop.time() > until:
+                if "locked" not in str(error) or loop.time() > deadline:
                     raise
             await asyncio.sleep(0.001 + 0.02 * self._random())
 

@@ -32,18 +32,18 @@ class Faults(NamedTuple):
 def swarm(rng: random.Random) -> Faults:
     """Draw the fault settings for a seed."""
 
-    def draw_or_zero(chance: float, low: float, high: float) -> float:
+    def draw_or_zero(probability: float, low: float, high: float) -> float:
         drawn = low + (high - low) * rng.random()
-        return drawn if rng.random() < chance else 0.0
+        return drawn if rng.random() < probability else 0.0
 
-    lines = network.Faults(
+    network_faults = network.Faults(
         fragment_rate=0.0,
         spike_rate=draw_or_zero(0.5, 0.0005, 0.01),
         spike_s=25.0,
         reset_rate=draw_or_zero(0.5, 0.0005, 0.01),
     )
     return Faults(
-        lines,
+        network_faults,
         refuse=draw_or_zero(0.5, 0.001, 0.03),
         silent=draw_or_zero(0.5, 0.001, 0.03),
         late=draw_or_zero(0.5, 0.005, 0.05),
@@ -55,6 +55,6 @@ def swarm(rng: random.Random) -> Faults:
 
 def describe(faults: Faults) -> str:
     """Format the enabled faults as readable text."""
-    both = {**faults._asdict(), **faults.network._asdict()}
-    had = (f"{name} {value:.3g}" for name, value in both.items() if name != "network" and value)
-    return ", ".join(had)
+    settings = {**faults._asdict(), **faults.network._asdict()}
+    enabled = (f"{name} {value:.3g}" for name, value in settings.items() if name != "network" and value)
+    return ", ".join(enabled)

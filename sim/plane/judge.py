@@ -41,9 +41,9 @@ THERE = """
 class InvariantChecker:
     """Invariant checker for one simulation run."""
 
-    def __init__(self, site: SimCloud, ledger: Ledger) -> None:
-        self._cloud, self._ledger = site, ledger
-        self._db = sqlite3.connect(site.data / "cloud.db")
+    def __init__(self, cloud: SimCloud, ledger: Ledger) -> None:
+        self._cloud, self._ledger = cloud, ledger
+        self._db = sqlite3.connect(cloud.data / "cloud.db")
         self._db.execute("ATTACH ':memory:' AS seen")
         for table, columns in SEEN.items():
             self._db.execute(f"CREATE TABLE seen.{table} ({columns})")
@@ -99,18 +99,18 @@ class InvariantChecker:
         self._db.commit()
 
     async def _observed_rows(self) -> dict[str, Iterable[tuple[object, ...]]]:
-        site, ledger = self._cloud, self._ledger
+        cloud, ledger = self._cloud, self._ledger
         machines = [
             (host, server_id, machine)
-            for host, hypervisor in site.hypervisors.items()
+            for host, hypervisor in cloud.hypervisors.items()
             for server_id, machine in hypervisor.machines.items()
         ]
-        volumes, chunks = site.volumes._volumes, {name for _, name in site.chunks.objects}
+        volumes, chunks = cloud.volumes._volumes, {name for _, name in cloud.chunks.objects}
         backups = self.rows("SELECT id, prefix FROM block_backup")
-        exports = await site.exports.rows()
+        exports = await cloud.exports.rows()
         return {
-            "now": [(site.envs[site.nodes[0]].wall_us(),)],
-            "host": [(host,) for host in site.hosts],
+            "now": [(cloud.envs[cloud.nodes[0]].wall_us(),)],
+            "host": [(host,) for host in cloud.hosts],
             "machine": [(server_id, host, machine.power) for host, server_id, machine in machines],
             "plugged": [
                 (server_id, host, name)
@@ -135,8 +135,8 @@ class InvariantChecker:
                 (export.name, export.volume_id, "node1", False, export.clients)
                 for export in exports
             ],
-            "object": [("/".join(name),) for name in site.chunks.objects],
-            "file": [(str(path),) for path in (site.data / "scratch").rglob("*") if path.is_file()],
+            "object": [("/".join(name),) for name in cloud.chunks.objects],
+            "file": [(str(path),) for path in (cloud.data / "scratch").rglob("*") if path.is_file()],
             "made": [
                 (kind, name, ledger.may_be_deleted(name))
                 for kind, names in ledger.created.items()

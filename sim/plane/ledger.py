@@ -28,9 +28,9 @@ class Ledger:
 
     def may_be_deleted(self, name: str) -> bool:
         """Return True if a resource may be deleted, directly or along with its server."""
-        takers = self.deleted_with.get(name, ())
+        servers = self.deleted_with.get(name, ())
         return name in self.offered or any(
-            self.deleting[resource_id] for resource_id in (name, *takers)
+            self.deleting[resource_id] for resource_id in (name, *servers)
         )
 
     def active_resources(self, kind: str, project: str) -> list[str]:

@@ -18,8 +18,8 @@ CLOCK_STEPS_S = (-30, -5, 5, 22, 40, 90)
 class Nemesis:
     """Random fault injector, with a supervisor that restarts dead processes."""
 
-    def __init__(self, site: SimCloud, rng: random.Random) -> None:
-        self._cloud, self._world, self._rng = site, site.world, rng
+    def __init__(self, cloud: SimCloud, rng: random.Random) -> None:
+        self._cloud, self._world, self._rng = cloud, cloud.world, rng
         self._tasks: list[asyncio.Task[None]] = []
         self.kills = 0
 
@@ -46,25 +46,25 @@ class Nemesis:
         self._revive()
         self._tasks = [asyncio.ensure_future(self._supervise())]
 
-    async def _repeat(self, every_s: float, strike: Callable[[], None]) -> None:
+    async def _repeat(self, interval_s: float, inject: Callable[[], None]) -> None:
         while True:
-            await asyncio.sleep(self._rng.expovariate(1 / every_s))
-            strike()
+            await asyncio.sleep(self._rng.expovariate(1 / interval_s))
+            inject()
 
     def _kill(self) -> None:
         """Kill an API process at an upcoming commit, or a host agent immediately."""
-        site, world = self._cloud, self._world
-        machine = self._rng.choice(site.nodes * 3 + site.hosts)
-        process = site.running[machine]
-        if machine in site.hosts:
+        cloud, world = self._cloud, self._world
+        machine = self._rng.choice(cloud.nodes * 3 + cloud.hosts)
+        process = cloud.running[machine]
+        if machine in cloud.hosts:
             world.kill(process)
         else:
             commit = world.commits[process] + self._rng.randint(1, COMMITS_AHEAD)
             world.deaths[process] = ScheduledKill(commit, kept=self._rng.random() < 0.5)
 
     def _freeze(self) -> None:
-        site, loop = self._cloud, self._world.loop
-        process = site.running[self._rng.choice(site.nodes + site.hosts)]
+        cloud, loop = self._cloud, self._world.loop
+        process = cloud.running[self._rng.choice(cloud.nodes + cloud.hosts)]
         seconds = self._rng.choice(FREEZES_S) * self._rng.random()
         if process not in loop.dead:
             self._world.note("frozen", process, seconds)

@@ -35,8 +35,8 @@ class Unreliable:
         self._world, self._inner, self._name, self._daemon = world, inner, name, daemon
         self._inject_faults = told  # Method names whose calls are recorded in the trace.
 
-    def __getattr__(self, verb: str) -> Any:
-        attribute = getattr(self._inner, verb)
+    def __getattr__(self, method_name: str) -> Any:
+        attribute = getattr(self._inner, method_name)
         if not inspect.iscoroutinefunction(attribute):
             return attribute
 
@@ -44,24 +44,24 @@ class Unreliable:
         async def unreliable_call(*args: Any, **options: Any) -> Any:
             world = self._world
             rng, faults = world.rng, world.faults
-            chance = rng.random()
-            if chance < faults.refuse:
+            draw = rng.random()
+            if draw < faults.refuse:
                 raise Unavailable("NoAnswer", f"{self._name} is unreachable")
 
             async def work() -> Any:
-                await world.pause(f"{self._name} {verb}")
+                await world.pause(f"{self._name} {method_name}")
                 result = await attribute(*args, **options)
-                if verb in self._inject_faults:
-                    world.note(self._name, verb, *(str(argument)[:80] for argument in args))
+                if method_name in self._inject_faults:
+                    world.note(self._name, method_name, *(str(argument)[:80] for argument in args))
                 return result
 
             if self._daemon:
-                begun = world.loop.run_as(self._name, lambda: world.loop.create_task(work()))
-                result = await asyncio.shield(begun)
+                task = world.loop.run_as(self._name, lambda: world.loop.create_task(work()))
+                result = await asyncio.shield(task)
             else:
                 result = await work()
-            await world.pause(f"{self._name} {verb}")
-            if chance > 1 - faults.silent:
+            await world.pause(f"{self._name} {method_name}")
+            if draw > 1 - faults.silent:
                 raise Unavailable("NoAnswer", f"{self._name} did not respond")
             return result
 

@@ -89,9 +89,9 @@ class LogCapture(logging.Handler):
             )
 
 
-async def _begin(stage: Stage) -> None:
-    await stage.start()
-    await create_initial_resources(stage.caller("admin"), sorted(set(PROJECTS)))
+async def _begin(simulation: Stage) -> None:
+    await simulation.start()
+    await create_initial_resources(simulation.caller("admin"), sorted(set(PROJECTS)))
     await asyncio.sleep(3)
 
 
@@ -102,18 +102,18 @@ class Runner:
     """
 
     def __init__(self, nodes: int = 1) -> None:
-        for left in MEMORY.glob(f"{NAME}-*"):  # Remove directories left by killed runners.
-            if not Path("/proc", left.name.removeprefix(f"{NAME}-").partition("-")[0]).exists():
-                shutil.rmtree(left, ignore_errors=True)
+        for stale in MEMORY.glob(f"{NAME}-*"):  # Remove directories left by killed runners.
+            if not Path("/proc", stale.name.removeprefix(f"{NAME}-").partition("-")[0]).exists():
+                shutil.rmtree(stale, ignore_errors=True)
         self._data = MEMORY / f"{NAME}-{os.getpid()}-{nodes}"
         shutil.rmtree(self._data, ignore_errors=True)
         self._data.mkdir()
         loop = ProcessLoop()
         asyncio.set_event_loop(loop)
         self._cloud = SimCloud(World(loop, random.Random(0), Faults()), self._data, nodes=nodes)
-        stage = Stage(self._cloud, random.Random(0))
-        loop.run_until_complete(_begin(stage))
-        stage.checker.close()
+        simulation = Stage(self._cloud, random.Random(0))
+        loop.run_until_complete(_begin(simulation))
+        simulation.checker.close()
         for process in self._cloud.running.values():
             self._cloud.world.kill(process)
         gc.collect()
@@ -123,17 +123,17 @@ class Runner:
         """Remove the runner's data directory."""
         shutil.rmtree(self._data, ignore_errors=True)
 
-    def outcomes(self, plays: Iterable[Scenario], at_once: int = 1) -> Iterator[Outcome]:
-        """Yield each scenario's outcome in order, running `at_once` concurrently."""
+    def outcomes(self, scenarios: Iterable[Scenario], concurrency: int = 1) -> Iterator[Outcome]:
+        """Yield each scenario's outcome in order, running `concurrency` concurrently."""
         running: deque[tuple[int, int]] = deque()
-        for play in plays:
-            running.append(self._begin(play))
-            if len(running) == at_once:
+        for scenario in scenarios:
+            running.append(self._begin(scenario))
+            if len(running) == concurrency:
                 yield _end(*running.popleft())
         while running:
             yield _end(*running.popleft())
 
-    def _begin(self, play: Scenario) -> tuple[int, int]:
+    def _begin(self, scenario: Scenario) -> tuple[int, int]:
         """Fork a child to run a scenario and return its PID and result pipe."""
         reader, writer = os.pipe()
         child = os.fork()
@@ -141,19 +141,19 @@ class Runner:
             os.close(writer)
             return child, reader
         try:
-            self._run_child(play, writer)
+            self._run_child(scenario, writer)
         finally:
             os._exit(0)  # The child must never continue into the parent's code.
 
-    def _run_child(self, play: Scenario, writer: int) -> None:
+    def _run_child(self, scenario: Scenario, writer: int) -> None:
         gc.disable()
         data = self._data.with_name(f"{self._data.name}-{os.getpid()}")
         try:
             shutil.copytree(self._data, data)
             self._cloud.data = data
-            outcome = perform(self._cloud, play)
+            outcome = perform(self._cloud, scenario)
         except BaseException:
-            outcome = Outcome(play.name, ["the simulator failed: " + traceback.format_exc()])
+            outcome = Outcome(scenario.name, ["the simulator failed: " + traceback.format_exc()])
         with os.fdopen(writer, "wb") as out:
             out.write(msgspec.json.encode(outcome))
         shutil.rmtree(data, ignore_errors=True)
@@ -168,27 +168,27 @@ def _end(child: int, reader: int) -> Outcome:
     return msgspec.json.decode(output, type=Outcome)
 
 
-def perform(site: SimCloud, play: Scenario) -> Outcome:
+def perform(cloud: SimCloud, scenario: Scenario) -> Outcome:
     """Run a scenario and return its outcome."""
-    world, rng = site.world, random.Random(play.seed)
-    faults = Faults() if play.calm or play.story else swarm(rng)
+    world, rng = cloud.world, random.Random(scenario.seed)
+    faults = Faults() if scenario.calm or scenario.story else swarm(rng)
     world.set_faults(Faults())
     world.rng.seed(rng.getrandbits(64))
-    for machine in site.envs.values():
-        machine.begin(rng.getrandbits(64), play.broken)
-    world.log = [] if play.log else None
+    for env in cloud.envs.values():
+        env.begin(rng.getrandbits(64), scenario.broken)
+    world.log = [] if scenario.log else None
     logging.getLogger().handlers[:] = [LogCapture(world)]
-    logging.getLogger("ringstack").setLevel(logging.INFO if play.log else logging.WARNING)
-    stage = Stage(site, rng)
+    logging.getLogger("ringstack").setLevel(logging.INFO if scenario.log else logging.WARNING)
+    simulation = Stage(cloud, rng)
     began = time.process_time()
-    script = STORIES[play.story] if play.story else partial(run_random_users, faults=faults)
-    wrong = world.loop.run_until_complete(stage.run_script(script))
+    script = STORIES[scenario.story] if scenario.story else partial(run_random_users, faults=faults)
+    violations = world.loop.run_until_complete(simulation.run_script(script))
     return Outcome(
-        play.name,
-        wrong,
-        stage.checker.digest(world.trace),
-        dict(stage.ledger.answers),
-        stage.nemesis.kills,
+        scenario.name,
+        violations,
+        simulation.checker.digest(world.trace),
+        dict(simulation.ledger.answers),
+        simulation.nemesis.kills,
         world.loop.now - 1000,
         time.process_time() - began,
         describe(faults),
@@ -196,13 +196,13 @@ def perform(site: SimCloud, play: Scenario) -> Outcome:
     )
 
 
-async def run_random_users(stage: Stage, faults: Faults) -> None:
+async def run_random_users(simulation: Stage, faults: Faults) -> None:
     """Run random users concurrently while the nemesis injects faults."""
-    stage.cloud.world.set_faults(faults)
-    stage.nemesis.start()
-    loop = stage.cloud.world.loop
-    work = [partial(loop.create_task, stage.user(project).work(STEPS)) for project in PROJECTS]
-    await asyncio.gather(*(loop.run_as(f"user{at}", begin) for at, begin in enumerate(work)))
+    simulation.cloud.world.set_faults(faults)
+    simulation.nemesis.start()
+    loop = simulation.cloud.world.loop
+    starters = [partial(loop.create_task, simulation.user(project).work(STEPS)) for project in PROJECTS]
+    await asyncio.gather(*(loop.run_as(f"user{index}", begin) for index, begin in enumerate(starters)))
 
 
 def main() -> None:
@@ -210,13 +210,13 @@ def main() -> None:
 
     Tests use this entry point. The command-line argument is the number of API processes.
     """
-    theatre = Runner(int(sys.argv[1]))
+    runner = Runner(int(sys.argv[1]))
     try:
         for line in sys.stdin:
-            for outcome in theatre.outcomes([msgspec.json.decode(line, type=Scenario)]):
+            for outcome in runner.outcomes([msgspec.json.decode(line, type=Scenario)]):
                 print(msgspec.json.encode(outcome).decode(), flush=True)
     finally:
-        theatre.close()
+        runner.close()
 
 
 if __name__ == "__main__":

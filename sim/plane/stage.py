@@ -26,11 +26,11 @@ ORDER = ("server", "floatingip", "port", "backup", "snapshot", "volume", "image"
 class Stage:
     """Cloud, ledger and invariant checker of one simulation run."""
 
-    def __init__(self, site: SimCloud, rng: random.Random) -> None:
-        self.cloud, self.rng = site, rng
+    def __init__(self, cloud: SimCloud, rng: random.Random) -> None:
+        self.cloud, self.rng = cloud, rng
         self.ledger = Ledger()
-        self.checker = InvariantChecker(site, self.ledger)
-        self.nemesis = Nemesis(site, random.Random(rng.getrandbits(64)))
+        self.checker = InvariantChecker(cloud, self.ledger)
+        self.nemesis = Nemesis(cloud, random.Random(rng.getrandbits(64)))
 
     def caller(self, project: str) -> Caller:
         """Return an API client for a project."""
@@ -59,14 +59,14 @@ class Stage:
         await self.start()
         await script(self)
         await self.nemesis.stop()
-        wrong = [f"stuck: {detail}" for detail in await self.wait_until_idle()]
-        wrong += self.checker.check(rules.RESTING) + await self._differences()
+        violations = [f"stuck: {detail}" for detail in await self.wait_until_idle()]
+        violations += self.checker.check(rules.RESTING) + await self._differences()
         hosts = self.cloud.hypervisors.values()
-        wrong += [f"invalid machine state: {detail}" for host in hosts for detail in host.refused]
-        if not (wrong or self.cloud.world.violations):
+        violations += [f"invalid machine state: {detail}" for host in hosts for detail in host.refused]
+        if not (violations or self.cloud.world.violations):
             await self.clear()
-            wrong = self.checker.left()
-        return self.cloud.world.violations + wrong
+            violations = self.checker.left()
+        return self.cloud.world.violations + violations
 
     async def _differences(self) -> list[str]:
         """Return persistent inconsistencies between services, hosts and storage.
@@ -85,14 +85,14 @@ class Stage:
 
     async def wait_until_idle(self, limit_s: float = REST_S) -> list[str]:
         """Wait until the cloud is idle and return the operations that are stuck."""
-        loop, judge = self.cloud.world.loop, self.checker
-        until, looks = loop.now + limit_s, 0
+        loop, checker = self.cloud.world.loop, self.checker
+        deadline, idle_polls = loop.now + limit_s, 0
         while True:
             await asyncio.sleep(LOOK_S)
-            await judge.observe()
-            looks = 0 if judge.check(rules.MOVING) else looks + 1
-            stuck = judge.check(rules.STUCK)
-            if looks >= (STILL_LOOKS if stuck else CALM_LOOKS) or loop.now > until:
+            await checker.observe()
+            idle_polls = 0 if checker.check(rules.MOVING) else idle_polls + 1
+            stuck = checker.check(rules.STUCK)
+            if idle_polls >= (STILL_LOOKS if stuck else CALM_LOOKS) or loop.now > deadline:
                 return stuck
 
     async def clear(self) -> None:
@@ -133,21 +133,21 @@ async def create_initial_resources(admin: Caller, projects: Iterable[str]) -> No
     for name in ("a", "b"):
         flavor = {"name": name, "id": name, "ram": 64, "vcpus": 1 + (name == "b"), "disk": 1}
         await make("compute", "/flavors", "flavor", **flavor)
-    form = {"disk_format": "raw", "container_format": "bare", "visibility": "public"}
-    image = await make("image", "/images", "", name="uploaded", **form)
+    image_fields = {"disk_format": "raw", "container_format": "bare", "visibility": "public"}
+    image = await make("image", "/images", "", name="uploaded", **image_fields)
     await admin.request("image", "PUT", f"/images/{image}/file", b"i" * 9000, OCTETS)
     network = await make("network", "/networks", "network", name="n", shared=True)
-    outside = await make("network", "/networks", "network", name="o", **{"router:external": True})
+    external_network = await make("network", "/networks", "network", name="o", **{"router:external": True})
     subnets = [
         await make("network", "/subnets", "subnet", network_id=network_id, cidr=cidr, ip_version=4)
-        for network_id, cidr in ((network, "10.9.0.0/24"), (outside, "198.51.100.0/24"))
+        for network_id, cidr in ((network, "10.9.0.0/24"), (external_network, "198.51.100.0/24"))
     ]
-    way = {"external_gateway_info": {"network_id": outside}}
-    router = await make("network", "/routers", "router", name="r", **way)
-    inside = {"subnet_id": subnets[0]}
-    await admin.request("network", "PUT", f"/routers/{router}/add_router_interface", inside)
+    gateway = {"external_gateway_info": {"network_id": external_network}}
+    router = await make("network", "/routers", "router", name="r", **gateway)
+    interface = {"subnet_id": subnets[0]}
+    await admin.request("network", "PUT", f"/routers/{router}/add_router_interface", interface)
     for project in projects:
         for service, names in QUOTAS.items():
             body = {"quota_set": dict.fromkeys(names, 100)}
             await admin.request(service, "PUT", f"/os-quota-sets/{project}", body)
-    User.given = InitialState(image, network, outside)
+    User.given = InitialState(image, network, external_network)

@@ -22,19 +22,19 @@ COMMITS = range(1, 13, 2)
 class ScriptedUser(User):
     """User whose actions are dictated by a story."""
 
-    def __init__(self, stage: Stage) -> None:
-        super().__init__(stage.cloud, stage.ledger, stage.checker, "demo", stage.fork())
-        self.stage = stage
+    def __init__(self, simulation: Stage) -> None:
+        super().__init__(simulation.cloud, simulation.ledger, simulation.checker, "demo", simulation.fork())
+        self.stage = simulation
 
     async def wait_until_idle(self) -> None:
         """Wait until no operation is in progress."""
         await self.stage.wait_until_idle()
 
-    async def boot(self, **more: Any) -> str:
+    async def boot(self, **overrides: Any) -> str:
         """Request a new server and return its ID without waiting."""
         networks = [{"uuid": self.given.network}]
         body = {"name": "s", "flavorRef": "a", "imageRef": self.given.image, "networks": networks}
-        return str(await self.create("server", {**body, **more}))
+        return str(await self.create("server", {**body, **overrides}))
 
     async def new_volume(self) -> str:
         """Create a volume, wait until it is ready and return its ID."""
@@ -72,8 +72,8 @@ class ScriptedUser(User):
 
     async def freeze_agents(self, seconds: float = 80.0) -> None:
         """Freeze all host agents for `seconds`, then wait until the cloud is idle."""
-        site = self.stage.cloud
-        loop, running = site.world.loop, [site.running[host] for host in site.hosts]
+        cloud = self.stage.cloud
+        loop, running = cloud.world.loop, [cloud.running[host] for host in cloud.hosts]
         for process in running:
             loop.freeze(process)
         await asyncio.sleep(seconds)
@@ -86,9 +86,9 @@ class ScriptedUser(User):
         return self.stage.checker.rows(query, *values)[0][0]
 
 
-async def snapshots_outlive_a_server(stage: Stage) -> None:
+async def snapshots_outlive_a_server(simulation: Stage) -> None:
     """Check that delete-on-termination does not delete a volume's snapshots."""
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     volume, server = await user.new_volume(), await user.boot()
     await user.wait_until_idle()
     await user.attach_volume(server, volume, dies=True)
@@ -98,12 +98,12 @@ async def snapshots_outlive_a_server(stage: Stage) -> None:
     await user.remove("server", server)
 
 
-async def a_failed_build_deletes_only_its_own(stage: Stage) -> None:
+async def a_failed_build_deletes_only_its_own(simulation: Stage) -> None:
     """Request two servers with the same volume.
 
     The server that fails to get the volume must not delete it when the other server releases it.
     """
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     volume = await user.new_volume()
     root = {"boot_index": 0, "uuid": user.given.image, "source_type": "image"}
     data = {"boot_index": 1, "uuid": volume, "source_type": "volume"}
@@ -121,20 +121,20 @@ async def a_failed_build_deletes_only_its_own(stage: Stage) -> None:
     await user.remove("server", first_server)
 
 
-async def a_failed_attach_deletes_nothing(stage: Stage) -> None:
+async def a_failed_attach_deletes_nothing(simulation: Stage) -> None:
     """Time out an attachment on a frozen host. The volume must be released, not deleted."""
-    user, site = ScriptedUser(stage), stage.cloud
+    user, cloud = ScriptedUser(simulation), simulation.cloud
     volume, server = await user.new_volume(), await user.boot()
     await user.wait_until_idle()
-    for host in site.hosts:
-        site.world.loop.freeze(site.running[host])
+    for host in cloud.hosts:
+        cloud.world.loop.freeze(cloud.running[host])
     await user.attach_volume(server, volume, dies=True)
     await asyncio.sleep(700)
 
 
-async def a_failed_image_leaves_the_volume(stage: Stage) -> None:
+async def a_failed_image_leaves_the_volume(simulation: Stage) -> None:
     """Check that a failed reimage preserves the volume, even after deferred jobs run."""
-    user, world = ScriptedUser(stage), stage.cloud.world
+    user, world = ScriptedUser(simulation), simulation.cloud.world
     volume, server = await user.new_volume(), await user.boot()
     await user.wait_until_idle()
     await user.attach_volume(server, volume)
@@ -144,21 +144,21 @@ async def a_failed_image_leaves_the_volume(stage: Stage) -> None:
     await user.wait_until_idle()
     world.set_faults(Faults(refuse=1.0))
     await user.act_on("volume", f"/volumes/{volume}", "os-reimage", image_id=user.given.image)
-    stage.advance_one_day()  # Advance past the reimage deadline.
+    simulation.advance_one_day()  # Advance past the reimage deadline.
     await asyncio.sleep(60)
     world.set_faults(Faults())
     await user.wait_until_idle()
-    again = {"os-reset_status": {"status": "available"}}
-    await stage.caller("admin").request("volume", "POST", f"/volumes/{volume}/action", again)
-    stage.advance_one_day()
+    reset_status = {"os-reset_status": {"status": "available"}}
+    await simulation.caller("admin").request("volume", "POST", f"/volumes/{volume}/action", reset_status)
+    simulation.advance_one_day()
 
 
-async def an_image_comes_before_a_guest(stage: Stage) -> None:
+async def an_image_comes_before_a_guest(simulation: Stage) -> None:
     """Check that a volume cannot be attached while it is being reimaged."""
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     volume, server = await user.new_volume(), await user.boot()
     await user.wait_until_idle()
-    stage.cloud.world.slow["volumes clone"] = 8.0
+    simulation.cloud.world.slow["volumes clone"] = 8.0
     await user.act_on("volume", f"/volumes/{volume}", "os-reimage", image_id=user.given.image)
     await asyncio.sleep(1)
     attachment = {"volume_uuid": volume, "instance_uuid": server}
@@ -167,25 +167,25 @@ async def an_image_comes_before_a_guest(stage: Stage) -> None:
         user.record_violation("a volume was attached while it was being reimaged")
 
 
-async def one_port_one_server(stage: Stage) -> None:
+async def one_port_one_server(simulation: Stage) -> None:
     """Check that a port requested by two servers ends up on only one."""
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     port = await user.create("port", {"network_id": user.given.network})
     for _ in range(2):
         await user.boot(networks=[{"port": port}])
     await user.wait_until_idle()
 
 
-async def a_deleted_port_leaves_its_server(stage: Stage) -> None:
+async def a_deleted_port_leaves_its_server(simulation: Stage) -> None:
     """Delete a server's port and check that the server can still be unshelved.
 
     The port's address may be reassigned in the meantime.
     """
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     server = await user.boot()
     await user.wait_until_idle()
     query = "SELECT port_id FROM interface WHERE server_id = ?"
-    ((port,),) = stage.checker.rows(query, server)
+    ((port,),) = simulation.checker.rows(query, server)
     await user.request("network", "DELETE", f"/ports/{port}")
     await user.wait_until_idle()
     path = f"/servers/{server}"
@@ -193,26 +193,26 @@ async def a_deleted_port_leaves_its_server(stage: Stage) -> None:
     await user.wait_until_idle()
     await user.act_on("compute", path, "unshelve")
     await user.wait_until_idle()
-    state = stage.checker.rows("SELECT vm_state FROM server WHERE id = ?", server)
+    state = simulation.checker.rows("SELECT vm_state FROM server WHERE id = ?", server)
     if state != [("active",)]:
         user.record_violation(f"a server cannot be unshelved: {state}")
 
 
-async def volumes_attached_at_once(stage: Stage) -> None:
+async def volumes_attached_at_once(simulation: Stage) -> None:
     """Check that concurrently attached volumes get distinct device names."""
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     server, volumes = await user.boot(), [await user.new_volume() for _ in range(3)]
     await asyncio.gather(*(user.attach_volume(server, volume) for volume in volumes))
     await user.wait_until_idle()
     await user.check_invariants()
 
 
-async def deleted_while_built(stage: Stage) -> None:
+async def deleted_while_built(simulation: Stage) -> None:
     """Delete servers twice while they build.
 
     Each must stay in deletion from the first acknowledgement on.
     """
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     servers = [await user.boot() for _ in range(6)]
     for _ in range(2):
         await asyncio.gather(*(user.remove("server", server) for server in servers))
@@ -220,15 +220,15 @@ async def deleted_while_built(stage: Stage) -> None:
         await user.check_invariants()
 
 
-async def deleted_while_its_image_is_made(stage: Stage) -> None:
+async def deleted_while_its_image_is_made(simulation: Stage) -> None:
     """Delete a server while an image of it is being created.
 
     The image must complete or be deleted, and no disk may be left behind.
     """
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     server = await user.boot()
     await user.wait_until_idle()
-    stage.cloud.world.slow["volumes snapshot"] = 5.0
+    simulation.cloud.world.slow["volumes snapshot"] = 5.0
     path, image_options = f"/servers/{server}", {"name": "of-server"}
     _, response = await user.act_on("compute", path, "createImage", **image_options)
     user.offer(response["image_id"])
@@ -236,19 +236,19 @@ async def deleted_while_its_image_is_made(stage: Stage) -> None:
     await user.delete_server(server)
 
 
-async def deleted_while_its_volumes_are_an_image(stage: Stage) -> None:
+async def deleted_while_its_volumes_are_an_image(simulation: Stage) -> None:
     """Delete a volume-backed server while an image of it is being created.
 
     The snapshots belong to the user.
     """
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     volume = await user.create("volume", {"size": 1, "imageRef": user.given.image})
     await user.wait_until_idle()
     disk = {"boot_index": 0, "uuid": volume, "source_type": "volume"}
     disks = [{**disk, "destination_type": "volume"}]
     server = await user.boot(imageRef="", block_device_mapping_v2=disks)
     await user.wait_until_idle()
-    stage.cloud.world.slow["volumes snapshot"] = 5.0
+    simulation.cloud.world.slow["volumes snapshot"] = 5.0
     path, image_options = f"/servers/{server}", {"name": "of-server"}
     _, response = await user.act_on("compute", path, "createImage", **image_options)
     user.offer(response["image_id"])
@@ -256,53 +256,53 @@ async def deleted_while_its_volumes_are_an_image(stage: Stage) -> None:
     await user.delete_server(server)
 
 
-async def an_image_deleted_while_it_is_made(stage: Stage) -> None:
+async def an_image_deleted_while_it_is_made(simulation: Stage) -> None:
     """Delete an image before slow storage writes its data. The data must be deleted too."""
-    user, site = ScriptedUser(stage), stage.cloud
+    user, cloud = ScriptedUser(simulation), simulation.cloud
     server = await user.boot()
     await user.wait_until_idle()
-    before = len(site.volumes._volumes)
-    site.world.slow["volumes clone"] = 1.5
+    before = len(cloud.volumes._volumes)
+    cloud.world.slow["volumes clone"] = 1.5
     path = f"/servers/{server}"
     _, response = await user.act_on("compute", path, "createImage", name="of-server")
     user.offer(response["image_id"])
     await asyncio.sleep(0.7)
     await user.remove("image", response["image_id"])
     for _ in range(10_000):
-        if len(site.volumes._volumes) > before:
+        if len(cloud.volumes._volumes) > before:
             break
         await asyncio.sleep(0.0005)
-    site.world.slow["volumes snapshot"] = 15.0
+    cloud.world.slow["volumes snapshot"] = 15.0
 
 
-async def deleted_while_its_disk_is_made(stage: Stage) -> None:
+async def deleted_while_its_disk_is_made(simulation: Stage) -> None:
     """Delete a server before slow storage creates its disk. The disk must be deleted too."""
-    user = ScriptedUser(stage)
-    stage.cloud.world.slow["volumes clone"] = 8.0
+    user = ScriptedUser(simulation)
+    simulation.cloud.world.slow["volumes clone"] = 8.0
     server = await user.boot()
     await asyncio.sleep(1)
     await user.remove("server", server)
 
 
-async def a_clock_jumps_while_a_server_is_built(stage: Stage) -> None:
+async def a_clock_jumps_while_a_server_is_built(simulation: Stage) -> None:
     """Step the clock during a slow build, so that another worker takes over the job.
 
     The first attempt then resumes after the job has finished.
     """
-    user, site = ScriptedUser(stage), stage.cloud
-    site.world.slow["exports open"] = 15.0
+    user, cloud = ScriptedUser(simulation), simulation.cloud
+    cloud.world.slow["exports open"] = 15.0
     await user.boot()
     await asyncio.sleep(1)
-    site.envs["node1"].skew_us += 22_000_000
+    cloud.envs["node1"].skew_us += 22_000_000
     await asyncio.sleep(20)
 
 
-async def _silent_start(stage: Stage, action: str, **values: Any) -> None:
+async def _silent_start(simulation: Stage, action: str, **values: Any) -> None:
     """Freeze the hosts just before a guest starts, until the operation times out.
 
     The guest must still start with its disks.
     """
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     server, _ = await user.server_with_volume()
     query = "SELECT command_number FROM server WHERE id = ?"
     before = user.scalar(query, server)
@@ -314,27 +314,27 @@ async def _silent_start(stage: Stage, action: str, **values: Any) -> None:
     await user.freeze_agents()
 
 
-async def silent_while_rebuilt(stage: Stage) -> None:
+async def silent_while_rebuilt(simulation: Stage) -> None:
     """Freeze hosts during a rebuild. The new disk must be attached and the old deleted."""
-    await _silent_start(stage, "rebuild", imageRef=User.given.image)
+    await _silent_start(simulation, "rebuild", imageRef=User.given.image)
 
 
-async def silent_while_resized(stage: Stage) -> None:
+async def silent_while_resized(simulation: Stage) -> None:
     """Freeze hosts during a resize. The user's volumes must also stay attached."""
-    await _silent_start(stage, "resize", flavorRef="b")
+    await _silent_start(simulation, "resize", flavorRef="b")
 
 
-async def silent_while_shelved(stage: Stage) -> None:
+async def silent_while_shelved(simulation: Stage) -> None:
     """Freeze hosts during a shelve. The unfinished image must not remain."""
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     server, _ = await user.server_with_volume()
     await user.server_action(server, "shelve")
     await user.freeze_agents()
 
 
-async def silent_while_detached(stage: Stage) -> None:
+async def silent_while_detached(simulation: Stage) -> None:
     """Freeze hosts during a detach. The volume must end up available and unplugged."""
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     server, volume = await user.server_with_volume()
     await user.request("compute", "DELETE", f"/servers/{server}/os-volume_attachments/{volume}")
     await user.freeze_agents()
@@ -342,22 +342,22 @@ async def silent_while_detached(stage: Stage) -> None:
         user.record_violation("a volume stays attached")
 
 
-async def attached_and_shelved_at_once(stage: Stage) -> None:
+async def attached_and_shelved_at_once(simulation: Stage) -> None:
     """Shelve a server during a volume attachment. The attachment must survive."""
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     server, _ = await user.server_with_volume()
     volume = await user.new_volume()
-    stage.cloud.world.slow["exports open"] = 3.0
+    simulation.cloud.world.slow["exports open"] = 3.0
     await user.attach_volume(server, volume)
     await user.server_action(server, "shelve")
     await user.wait_until_idle()
-    if not stage.checker.rows("SELECT id FROM disk WHERE volume_id = ?", volume):
+    if not simulation.checker.rows("SELECT id FROM disk WHERE volume_id = ?", volume):
         user.record_violation("a volume was not attached")
 
 
-async def extended_under_its_guest(stage: Stage) -> None:
+async def extended_under_its_guest(simulation: Stage) -> None:
     """Extend an attached volume and check that the guest gets the new size."""
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     _, volume = await user.server_with_volume()
     await user.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=4)
     await user.wait_until_idle()
@@ -365,33 +365,33 @@ async def extended_under_its_guest(stage: Stage) -> None:
         user.record_violation("a guest was not notified of the new disk size")
 
 
-async def backups_beside_each_other(stage: Stage) -> None:
+async def backups_beside_each_other(simulation: Stage) -> None:
     """Finish a snapshot backup during an incremental backup of the same volume."""
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     volume = await user.new_volume()
-    pin = await user.create("snapshot", {"volume_id": volume})
+    snapshot = await user.create("snapshot", {"volume_id": volume})
     await user.wait_until_idle()
     await user.create("backup", {"volume_id": volume})
     await user.wait_until_idle()
-    stage.cloud.world.slow["volumes view"] = 8.0
+    simulation.cloud.world.slow["volumes view"] = 8.0
     await user.create("backup", {"volume_id": volume, "incremental": True})
     await asyncio.sleep(1)
-    await user.create("backup", {"volume_id": volume, "snapshot_id": pin})
+    await user.create("backup", {"volume_id": volume, "snapshot_id": snapshot})
     await user.wait_until_idle()
-    for (reason,) in stage.checker.rows(
+    for (reason,) in simulation.checker.rows(
         "SELECT fail_reason FROM block_backup WHERE status = 'error'"
     ):
         user.record_violation(f"a backup was not created: {reason}")
 
 
-async def quotas_of_what_grows(stage: Stage) -> None:
+async def quotas_of_what_grows(simulation: Stage) -> None:
     """Check that quota reserved by one extend or resize is unavailable to the next."""
-    user, admin = ScriptedUser(stage), stage.caller("admin")
+    user, admin = ScriptedUser(simulation), simulation.caller("admin")
     volumes, servers = [await user.new_volume() for _ in range(2)], [await user.boot()]
     servers.append(await user.boot())
     await user.wait_until_idle()
-    for service, name, most in (("volume", "gigabytes", 6), ("compute", "cores", 3)):
-        await admin.request(service, "PUT", "/os-quota-sets/demo", {"quota_set": {name: most}})
+    for service, name, limit in (("volume", "gigabytes", 6), ("compute", "cores", 3)):
+        await admin.request(service, "PUT", "/os-quota-sets/demo", {"quota_set": {name: limit}})
     for volume in volumes:
         await user.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=5)
     for server in servers:
@@ -403,26 +403,26 @@ async def quotas_of_what_grows(stage: Stage) -> None:
         user.record_violation("a project exceeds its cores quota")
 
 
-async def _at_each_commit(stage: Stage, act: Callable[[ScriptedUser], Awaitable[object]]) -> None:
+async def _at_each_commit(simulation: Stage, act: Callable[[ScriptedUser], Awaitable[object]]) -> None:
     """Repeat an action, killing the API process before or after successive commits."""
-    user, site, world = ScriptedUser(stage), stage.cloud, stage.cloud.world
-    stage.nemesis.start()
+    user, cloud, world = ScriptedUser(simulation), simulation.cloud, simulation.cloud.world
+    simulation.nemesis.start()
     for commit in COMMITS:
-        process = site.running["node1"]
+        process = cloud.running["node1"]
         world.deaths[process] = ScheduledKill(world.commits[process] + commit, kept=commit % 4 == 1)
         await act(user)
         await asyncio.sleep(4)
         world.deaths.clear()
-        await site.ready["node1"].wait()
+        await cloud.ready["node1"].wait()
     await user.wait_until_idle()
 
 
-async def dies_while_servers_are_built(stage: Stage) -> None:
+async def dies_while_servers_are_built(simulation: Stage) -> None:
     """Kill the API during builds. Each server must be built once or not at all."""
-    await _at_each_commit(stage, lambda user: user.boot())
+    await _at_each_commit(simulation, lambda user: user.boot())
 
 
-async def dies_while_servers_are_deleted(stage: Stage) -> None:
+async def dies_while_servers_are_deleted(simulation: Stage) -> None:
     """Kill the API during deletes. Each server's resources must be deleted with it."""
 
     async def remove(user: ScriptedUser) -> None:
@@ -430,28 +430,28 @@ async def dies_while_servers_are_deleted(stage: Stage) -> None:
         await asyncio.sleep(1)
         await user.remove("server", server)
 
-    await _at_each_commit(stage, remove)
+    await _at_each_commit(simulation, remove)
 
 
-async def dies_while_images_are_made(stage: Stage) -> None:
+async def dies_while_images_are_made(simulation: Stage) -> None:
     """Kill the API during volume uploads. Each image must become active or be deleted."""
-    volume = await ScriptedUser(stage).new_volume()
-    stage.ledger.created["volume"][volume] = "demo"
-    await _at_each_commit(stage, lambda user: user.image_of_volume())
+    volume = await ScriptedUser(simulation).new_volume()
+    simulation.ledger.created["volume"][volume] = "demo"
+    await _at_each_commit(simulation, lambda user: user.image_of_volume())
 
 
-async def dies_while_volumes_are_attached(stage: Stage) -> None:
+async def dies_while_volumes_are_attached(simulation: Stage) -> None:
     """Kill the API during attachments.
 
     Each volume must be attached exactly once in both services, or not at all.
     """
-    user = ScriptedUser(stage)
+    user = ScriptedUser(simulation)
     server, volumes = await user.boot(), [await user.new_volume() for _ in COMMITS]
 
     async def attach(user: ScriptedUser) -> None:
         await user.attach_volume(server, volumes.pop())
 
-    await _at_each_commit(stage, attach)
+    await _at_each_commit(simulation, attach)
 
 
 STORIES: Mapping[str, Callable[[Stage], Awaitable[None]]] = {

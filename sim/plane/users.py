@@ -88,13 +88,13 @@ class Caller:
 
     def __init__(
         self,
-        site: CloudUnderTest,
+        cloud: CloudUnderTest,
         ledger: Ledger,
-        judge: Observer,
+        checker: Observer,
         project: str,
         rng: random.Random,
     ) -> None:
-        self.cloud, self.ledger, self.checker = site, ledger, judge
+        self.cloud, self.ledger, self.checker = cloud, ledger, checker
         self.project, self.rng = project, rng
 
     async def request(
@@ -106,21 +106,21 @@ class Caller:
         headers: dict[str, str] | None = None,
     ) -> tuple[int, Any]:
         """Send a request and return its status and JSON, or (0, None) without a response."""
-        site = self.cloud
-        endpoint = site.pick_endpoint(self.rng)
-        sent = {"X-Auth-Token": site.token(self.project), **(headers or {})}
+        cloud = self.cloud
+        endpoint = cloud.pick_endpoint(self.rng)
+        request_headers = {"X-Auth-Token": cloud.token(self.project), **(headers or {})}
         if service in VERSION:
-            sent["OpenStack-API-Version"] = VERSION[service]
+            request_headers["OpenStack-API-Version"] = VERSION[service]
         try:
             client = Client(endpoint + PREFIXES[service])
-            reply = await client.call(method, path, body, headers=sent)
+            reply = await client.call(method, path, body, headers=request_headers)
             status, response_body = reply.status, reply.json()
         except Unavailable:
             status, response_body = 0, None
         self.ledger.answers[status] += 1
-        site.world.note(method, service + path, status)
+        cloud.world.note(method, service + path, status)
         if status >= 400:
-            site.world.log_detail(f"  {response_body}")
+            cloud.world.log_detail(f"  {response_body}")
         if status == 500:
             self.record_violation(f"answer 500: to {method} {service}{path}")
         return status, response_body
@@ -131,10 +131,10 @@ class Caller:
 
     def record_violation(self, message: str) -> None:
         """Record a violation, ignoring duplicates."""
-        wrong = self.cloud.world.violations
-        if message not in wrong:
+        violations = self.cloud.world.violations
+        if message not in violations:
             self.cloud.world.note("WRONG", message)
-            wrong.append(message)
+            violations.append(message)
 
     async def check_invariants(self) -> None:
         """Check the invariants that must always hold and record any violations."""
@@ -144,8 +144,8 @@ class Caller:
     async def create(self, kind: str, body: dict[str, Any]) -> str | None:
         """Create a resource and return its ID, or None if the request did not succeed."""
         service, path = PATHS[kind]
-        sent = body if service == "image" else {kind: body}
-        status, response = await self.request(service, "POST", path, sent)
+        request_body = body if service == "image" else {kind: body}
+        status, response = await self.request(service, "POST", path, request_body)
         if not 200 <= status < 300:
             return None
         name = str((response if service == "image" else response[kind])["id"])
@@ -174,11 +174,11 @@ class User(Caller):
 
     async def work(self, steps: int) -> None:
         """Perform `steps` random operations, sometimes several concurrently as tools do."""
-        acts, weights = zip(*ACTS, strict=True)
+        operations, weights = zip(*ACTS, strict=True)
         for _ in range(steps):
-            act = self.rng.choices(acts, weights)[0]
+            operation = self.rng.choices(operations, weights)[0]
             times = self.rng.randint(2, 3) if self.rng.random() < 0.2 else 1
-            await asyncio.gather(*(act(self) for _ in range(times)))
+            await asyncio.gather(*(operation(self) for _ in range(times)))
             await self.check_invariants()
             await asyncio.sleep(self.rng.choice(PAUSES_S) * self.rng.random())
 
@@ -207,8 +207,8 @@ class User(Caller):
         draw = self.rng.random()
         if draw < 0.2:
             body["imageRef"] = self.given.image
-        elif draw < 0.4 and (pin := self.pick("snapshot")):
-            body["snapshot_id"] = pin
+        elif draw < 0.4 and (snapshot := self.pick("snapshot")):
+            body["snapshot_id"] = snapshot
         elif draw < 0.5 and (source := self.pick("volume")):
             body["source_volid"] = source
         await self.create_or_evict("volume", body)
@@ -236,13 +236,13 @@ class User(Caller):
             if status != 202:
                 return
             path = f"/volume-transfers/{response['transfer']['id']}"
-            taker = "other" if self.project == "demo" else "demo"
+            recipient = "other" if self.project == "demo" else "demo"
             with_key = {"accept": {"auth_key": response["transfer"]["auth_key"]}}
             status, _ = await self.request(
-                "volume", "POST", f"{path}/accept", with_key, self.headers_for(taker)
+                "volume", "POST", f"{path}/accept", with_key, self.headers_for(recipient)
             )
             if status == 202:
-                self.ledger.created["volume"][volume] = taker
+                self.ledger.created["volume"][volume] = recipient
             elif self.rng.random() < 0.7:
                 await self.request("volume", "DELETE", path)
 
@@ -254,13 +254,13 @@ class User(Caller):
 
     async def revert_or_reimage(self) -> None:
         """Revert or reimage a volume, which discards the data written to it."""
-        volume, pin = self.pick("volume"), self.pick("snapshot")
+        volume, snapshot = self.pick("volume"), self.pick("snapshot")
         if not volume:
             return
         before = self.ledger.written.pop(volume, None)
         path = f"/volumes/{volume}"
-        if pin and self.rng.random() < 0.4:
-            status, _ = await self.act_on("volume", path, "revert", snapshot_id=pin)
+        if snapshot and self.rng.random() < 0.4:
+            status, _ = await self.act_on("volume", path, "revert", snapshot_id=snapshot)
         else:
             image = {"image_id": self.given.image}
             status, _ = await self.act_on("volume", path, "os-reimage", **image)
@@ -313,15 +313,15 @@ class User(Caller):
         body: dict[str, Any] = {"name": "s", "flavorRef": "a"}
         port = self.pick("port") if self.rng.random() < 0.5 else None
         body["networks"] = [{"port": port} if port else {"uuid": self.given.network}]
-        volume, dies = None, self.rng.random() < 0.5
+        volume, delete_on_termination = None, self.rng.random() < 0.5
         if self.rng.random() < 0.3 and (volume := self.pick("volume")):
             disk = {"boot_index": 0, "uuid": volume, "source_type": "volume"}
-            disk |= {"destination_type": "volume", "delete_on_termination": dies}
+            disk |= {"destination_type": "volume", "delete_on_termination": delete_on_termination}
             body["block_device_mapping_v2"] = [disk]
         else:
             body["imageRef"] = self.given.image
         name = await self.create_or_evict("server", body)
-        if volume and dies:
+        if volume and delete_on_termination:
             self._mark_deleted_with(volume, name)
 
     def _mark_deleted_with(self, volume: str, server: str | None) -> None:
@@ -334,12 +334,12 @@ class User(Caller):
 
     async def attach(self) -> None:
         """Attach a random volume to a random server."""
-        server, volume, dies = self.pick("server"), self.pick("volume"), self.rng.random() < 0.4
+        server, volume, delete_on_termination = self.pick("server"), self.pick("volume"), self.rng.random() < 0.4
         if server and volume:
-            body = {"volumeId": volume, "delete_on_termination": dies}
+            body = {"volumeId": volume, "delete_on_termination": delete_on_termination}
             path = f"/servers/{server}/os-volume_attachments"
             status, _ = await self.request("compute", "POST", path, {"volumeAttachment": body})
-            if dies and not 400 <= status < 500:
+            if delete_on_termination and not 400 <= status < 500:
                 self._mark_deleted_with(volume, server)
 
     async def detach(self) -> None:

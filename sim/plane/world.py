@@ -80,10 +80,10 @@ class World:
             commit()  # The commit was already in flight.
             raise
         self.commits[process] += 1
-        death = self.deaths.get(process)
-        if death is None or death.commit != self.commits[process]:
+        scheduled_kill = self.deaths.get(process)
+        if scheduled_kill is None or scheduled_kill.commit != self.commits[process]:
             return commit()
-        if death.kept:
+        if scheduled_kill.kept:
             commit()
         self.kill(process)
         return await self.loop.create_future()  # The killed process never resumes.

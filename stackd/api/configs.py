@@ -61,8 +61,8 @@ class Configs:
         require_own_project(call)
         row = await rows.by_id(db, TABLE, call.variables["config_id"])
         if row is None or row["project_id"] != call.identity.project_id:
-            text_ = f"Software config with id {call.variables['config_id'][:80]} not found"
-            raise StackFault(404, "NotFound", text_)
+            message = f"Software config with id {call.variables['config_id'][:80]} not found"
+            raise StackFault(404, "NotFound", message)
         return row
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:

@@ -23,14 +23,14 @@ PROTOCOLS = {"novnc": "vnc", "serial": "serial"}
 
 
 async def with_consoles(
-    service: Service, call: ApiRequest, design: ResolvedTemplate, resource_rows: list[Row]
+    service: Service, call: ApiRequest, resolved: ResolvedTemplate, resource_rows: list[Row]
 ) -> list[Row]:
     """Return the resources, adding console URLs to servers whose outputs use them."""
-    values = [output.value for output in design.template.outputs.values()]
+    values = [output.value for output in resolved.template.outputs.values()]
     requested = {name for name, attribute in attributes_in(values) if attribute == CONSOLES}
     results = []
     for row in resource_rows:
-        kind, console_attributes = (
+        resource_type, console_attributes = (
             RESOURCE_TYPES.get(
                 row["properties"].get("resolved_type")
                 if row["resolved_type"] == EXTERNAL_TYPE
@@ -38,7 +38,7 @@ async def with_consoles(
             ),
             dict[str, Any](),
         )
-        if row["name"] in requested and row["physical_id"] and isinstance(kind, Server):
+        if row["name"] in requested and row["physical_id"] and isinstance(resource_type, Server):
             console_attributes[CONSOLES] = {
                 name: await _url(service, call, row, name) for name in PROTOCOLS
             }

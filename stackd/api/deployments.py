@@ -139,10 +139,10 @@ class Deployments:
             fields = await self._validated_fields(db, call)
             fields["server_id"] = call.body["server_id"]
             row = software_deployments.new_row(self._service, call.identity.project_id, **fields)
-            same = {"project_id": row["project_id"]}
-            await software_configs.check_row_limit(db, TABLE, DEPLOYMENTS_MAX, **same)
-            same["server_id"] = row["server_id"]
-            await software_configs.check_row_limit(db, TABLE, PER_SERVER_MAX, **same)
+            filters = {"project_id": row["project_id"]}
+            await software_configs.check_row_limit(db, TABLE, DEPLOYMENTS_MAX, **filters)
+            filters["server_id"] = row["server_id"]
+            await software_configs.check_row_limit(db, TABLE, PER_SERVER_MAX, **filters)
             await rows.insert(db, TABLE, row)
         return {"software_deployment": _render(row)}
 

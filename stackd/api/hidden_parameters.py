@@ -65,8 +65,8 @@ async def may_derive_from_hidden(db: Connection, call: ApiRequest, row: Row) -> 
 
     This applies if a parent stack supplied them, even if the stack is no longer nested.
     """
-    is_given = row["owner_id"] is not None or bool(row["definition"].get("facade"))
-    return is_given and await must_withhold(db, call, row)
+    is_from_parent = row["owner_id"] is not None or bool(row["definition"].get("facade"))
+    return is_from_parent and await must_withhold(db, call, row)
 
 
 def without_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
@@ -128,11 +128,11 @@ def export_for_member(exported: Row) -> Row:
 
     This can be slow for large inputs.
     """
-    secrets, within = secrets_of(stacks.load_definition(exported)), nested_hidden_defaults(exported)
-    if not secrets and not within and not hidden_in(exported["template"]):
+    secrets, nested_hidden = secrets_of(stacks.load_definition(exported)), nested_hidden_defaults(exported)
+    if not secrets and not nested_hidden and not hidden_in(exported["template"]):
         return exported
     resources = _mask_resources(exported["resources"], masking.SecretMatcher(secrets))
-    return {**without_hidden(exported, within), "resources": resources}
+    return {**without_hidden(exported, nested_hidden), "resources": resources}
 
 
 def _mask_resources(resources: Row, secrets: masking.SecretMatcher) -> Row:

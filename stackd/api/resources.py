@@ -76,65 +76,65 @@ class Resources:
         depth = _number(call, "nested_depth", 0, stacks.DEPTH_MAX)
         async with self._database.read() as db:
             row = await find_stack(db, call)
-            owned_resources = await self._with_nested(db, row, depth)
+            stack_resources = await self._with_nested(db, row, depth)
             parents = await _parent_resources(db, row)
             if call.query.flag("with_detail") and await hidden_parameters.must_withhold(
                 db, call, row
             ):
-                owned_resources = [
-                    (owner, _without_values(resource)) for owner, resource in owned_resources
+                stack_resources = [
+                    (stack, _without_values(resource)) for stack, resource in stack_resources
                 ]
         valid_filters = {*RESOURCE_FILTERS, "nested_depth", "with_detail"}
-        if others := sorted({name for name, _ in call.query.fields} - valid_filters):
-            raise bad_request(f"Invalid filter parameters {others!r:.200}")
+        if unknown_filters := sorted({name for name, _ in call.query.fields} - valid_filters):
+            raise bad_request(f"Invalid filter parameters {unknown_filters!r:.200}")
         filters = _filters(call, RESOURCE_FILTERS)
         detail = call.query.flag("with_detail")
-        users = defaultdict[tuple[str, str], set[str]](set)
-        for owner, resource in owned_resources:
-            for need in resource["requires"]:
-                users[owner["id"], need].add(resource["name"])
+        dependents = defaultdict[tuple[str, str], set[str]](set)
+        for stack, resource in stack_resources:
+            for dependency in resource["requires"]:
+                dependents[stack["id"], dependency].add(resource["name"])
         return {
             "resources": [
-                view.resource(call, owner, resource, detail=detail)
-                | {"required_by": sorted(users[owner["id"], resource["name"]])}
-                | parents.get(owner["id"], {})
-                for owner, resource in owned_resources
+                view.resource(call, stack, resource, detail=detail)
+                | {"required_by": sorted(dependents[stack["id"], resource["name"]])}
+                | parents.get(stack["id"], {})
+                for stack, resource in stack_resources
                 if all(resource[column] in values for column, values in filters.items())
             ]
         }
 
     async def _with_nested(self, db: Connection, row: Row, depth: int) -> list[tuple[Row, Row]]:
-        owned_resources = [
+        stack_resources = [
             (row, resource) for resource in _visible(await stacks.resources_of(db, row["id"]))
         ]
         if depth:
-            inner = await rows.filter_in(
+            nested = await rows.filter_in(
                 db, stacks.TABLE, "owner_id", [row["id"]], "created_us", "id"
             )
-            for nested_stack in inner:
+            for nested_stack in nested:
                 if not nested_stack["deleted_us"]:
-                    owned_resources += await self._with_nested(db, nested_stack, depth - 1)
-        return owned_resources
+                    stack_resources += await self._with_nested(db, nested_stack, depth - 1)
+        return stack_resources
 
     async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the stack and resource named in the path. Raises Fault 404."""
-        owner, name = await find_stack(db, call), call.variables["resource_name"]
-        for row in await stacks.resources_by_name(db, owner["id"], name):
-            return owner, row
-        for row in await _paused_retired(db, owner["id"], name):
-            return owner, row
-        text = f"The Resource ({name[:255]}) could not be found in Stack {owner['name']}."
+        stack, name = await find_stack(db, call), call.variables["resource_name"]
+        for row in await stacks.resources_by_name(db, stack["id"], name):
+            return stack, row
+        for row in await _paused_retired(db, stack["id"], name):
+            return stack, row
+        text = f"The Resource ({name[:255]}) could not be found in Stack {stack['name']}."
         raise StackFault(404, "ResourceNotFound", text)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one resource with its attributes."""
         async with self._database.read() as db:
-            owner, row = await self._load_addressed(db, call)
-            resource_rows = await stacks.resources_of(db, owner["id"])
-            parents = await _parent_resources(db, owner)
-            if await hidden_parameters.must_withhold(db, call, owner):
+            stack, row = await self._load_addressed(db, call)
+            resource_rows = await stacks.resources_of(db, stack["id"])
+            parents = await _parent_resources(db, stack)
+            if await hidden_parameters.must_withhold(db, call, stack):
                 row = _without_values(row)
-        document = view.resource(call, owner, row, detail=True) | parents.get(owner["id"], {})
+        document = view.resource(call, stack, row, detail=True) | parents.get(stack["id"], {})
         document["required_by"] = sorted(
             other["name"] for other in resource_rows if row["name"] in other["requires"]
         )
@@ -146,18 +146,18 @@ class Resources:
         For a server with Heat agents, this includes its software deployments.
         """
         async with self._database.read() as db:
-            owner, row = await self._load_addressed(db, call)
+            stack, row = await self._load_addressed(db, call)
             resource_metadata = row["metadata"]
             if row["properties"].get("user_data_format") == AGENT:
-                task = ResourceContext(self._service, owner, row, row["properties"])
+                context = ResourceContext(self._service, stack, row, row["properties"])
                 resource_metadata = await resource_type_of(row["resolved_type"], row["name"]).read(
-                    db, task
+                    db, context
                 )
                 resource_metadata["deployments"] = [
                     hidden_parameters.config(call, config)
                     for config in resource_metadata["deployments"]
                 ]
-            is_withheld = await hidden_parameters.must_withhold(db, call, owner)
+            is_withheld = await hidden_parameters.must_withhold(db, call, stack)
         return {
             "metadata": hidden_parameters.mask_values(resource_metadata)
             if is_withheld
@@ -169,48 +169,48 @@ class Resources:
         if not isinstance(call.body.get("mark_unhealthy"), bool):
             raise bad_request("Missing mandatory (mark_unhealthy) key from mark unhealthy request")
         async with self._database.write() as db:
-            owner, row = await self._load_addressed(db, call)
+            stack, row = await self._load_addressed(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(
                     409, "ActionInProgress", f"{row['name']} has an action in progress."
                 )
-            is_admins = resource_type_of(
+            needs_admin = resource_type_of(
                 row["resolved_type"], row["name"]
-            ).admin_only and admins_of(owner)
-            if is_admins and not contributing_admins(call.identity, owner["project_id"]):
+            ).admin_only and admins_of(stack)
+            if needs_admin and not contributing_admins(call.identity, stack["project_id"]):
                 text = (
                     f"{row['name']} can only be marked by an administrator, because marking "
                     "causes its replacement"
                 )
                 raise StackFault(403, "Forbidden", text)
-            is_bad = call.body["mark_unhealthy"]
-            if not is_bad and (row["action"], row["status"]) != (stacks.CHECK, stacks.FAILED):
+            is_unhealthy = call.body["mark_unhealthy"]
+            if not is_unhealthy and (row["action"], row["status"]) != (stacks.CHECK, stacks.FAILED):
                 return  # The resource is not marked as unhealthy.
-            status = stacks.FAILED if is_bad else stacks.COMPLETE
+            status = stacks.FAILED if is_unhealthy else stacks.COMPLETE
             reason = str(call.body.get("resource_status_reason") or "marked by the user")[:255]
             columns: Row = {"action": stacks.CHECK, "status": status, "reason": reason}
-            columns["data"] = {**row["data"], "marked": is_bad}
+            columns["data"] = {**row["data"], "marked": is_unhealthy}
             await rows.update(db, stacks.RESOURCES, row["id"], columns)
-            await stacks.record_event(db, self._service, owner, {**row, **columns})
+            await stacks.record_event(db, self._service, stack, {**row, **columns})
 
     async def signal(self, call: ApiRequest) -> None:
         """Send a signal to a resource, or clear its hook, for an authenticated caller."""
         payload = _signal_data(call)
         if "unset_hook" in payload:
             async with self._database.together() as db:
-                owner, row = await self._load_addressed(db, call)
-                paused = await _paused_retired(db, owner["id"], row["name"])
+                stack, row = await self._load_addressed(db, call)
+                paused = await _paused_retired(db, stack["id"], row["name"])
                 hook = str(payload["unset_hook"])
                 for target in [
                     retired for retired in paused if retired["data"]["hook"][0] == hook
                 ] or [row]:
-                    await self._clear_hook(db, owner, target, hook)
+                    await self._clear_hook(db, stack, target, hook)
             return
         async with self._database.read() as db:
             _, row = await self._load_addressed(db, call)
         await self._deliver_signal(row, payload)
 
-    async def _clear_hook(self, db: Connection, owner: Row, row: Row, hook: str) -> None:
+    async def _clear_hook(self, db: Connection, stack: Row, row: Row, hook: str) -> None:
         """Clear a hook so that the paused action continues. Raises Fault 400 if it is not set."""
         pending_hook = row["data"].get("hook")
         if not pending_hook or pending_hook[0] != hook:
@@ -221,18 +221,18 @@ class Resources:
             db, stacks.RESOURCES, row["id"], {"data": {**data, "cleared": pending_hook}}
         )
         event_row = {**row, "reason": f"Hook {hook} is cleared"}
-        await stacks.record_event(db, self._service, owner, event_row)
-        await stacks.wake_worker(db, self._service, owner["root_id"])
+        await stacks.record_event(db, self._service, stack, event_row)
+        await stacks.wake_worker(db, self._service, stack["root_id"])
 
     async def _load_by_secret(self, call: ApiRequest) -> Row:
         """Return the resource whose ID and secret are in the signal URL. Raises Fault 404."""
         # The caller is unauthenticated, so this must not block writers.
         async with self._database.read() as db:
             row = await rows.by_id(db, stacks.RESOURCES, call.variables["resource_id"])
-            home = sa.select(stacks.TABLE.c.project_id)
-            home = home.where(stacks.TABLE.c.id == (row["stack_id"] if row else ""))
+            project_query = sa.select(stacks.TABLE.c.project_id)
+            project_query = project_query.where(stacks.TABLE.c.id == (row["stack_id"] if row else ""))
             # Queue the guest's request under its own project.
-            ASKER.set(str((await db.execute(home)).scalar()))
+            ASKER.set(str((await db.execute(project_query)).scalar()))
         if row is None or not wait_conditions.secret_matches(row, call.variables["secret"]):
             text = f"The Resource ({call.variables['resource_id'][:80]}) could not be found."
             raise StackFault(404, "EntityNotFound", text)
@@ -242,9 +242,9 @@ class Resources:
         """Return a guest's instructions, authorized by the secret in the URL."""
         row = await self._load_by_secret(call)
         async with self._database.read() as db:
-            owner = await stacks.get(db, row["stack_id"])
-            task = ResourceContext(self._service, owner, row, row["properties"])
-            return await resource_type_of(row["resolved_type"], row["name"]).read(db, task)
+            stack = await stacks.get(db, row["stack_id"])
+            context = ResourceContext(self._service, stack, row, row["properties"])
+            return await resource_type_of(row["resolved_type"], row["name"]).read(db, context)
 
     async def signal_by_secret(self, call: ApiRequest) -> None:
         """Send a signal to a resource, authorized by the secret in the URL."""
@@ -260,11 +260,11 @@ class Resources:
             Fault: 400 for an invalid signal, or 404 if the resource was deleted.
         """
         async with self._database.read() as db:
-            owner = await stacks.get(db, resource["stack_id"])
+            stack = await stacks.get(db, resource["stack_id"])
         _, reason = resource_type_of(resource["resolved_type"], resource["name"]).handle_signal(
             resource["data"], payload
         )
-        masked_reason = await self._service.offload(stacks.without_hidden, owner, reason)
+        masked_reason = await self._service.offload(stacks.without_hidden, stack, reason)
         async with self._database.together() as db:
             row = await rows.by_id(db, stacks.RESOURCES, resource["id"])
             if row is None:
@@ -273,26 +273,26 @@ class Resources:
                 db, row, payload, "" if masked_reason == reason else masked_reason
             )
 
-    async def _apply_signal(self, db: Connection, row: Row, payload: Row, instead: str) -> None:
+    async def _apply_signal(self, db: Connection, row: Row, payload: Row, masked_reason: str) -> None:
         """Apply a signal to a resource, record an event and wake the stack's worker.
 
-        A non-empty `instead` replaces the event's reason. Raises Fault 400 for an invalid signal.
+        A non-empty `masked_reason` replaces the event's reason. Raises Fault 400 for an invalid signal.
         """
-        owner = await stacks.get(db, row["stack_id"])
-        kind = resource_type_of(row["resolved_type"], row["name"])
-        data, reason = kind.handle_signal(row["data"], payload)
+        stack = await stacks.get(db, row["stack_id"])
+        resource_type = resource_type_of(row["resolved_type"], row["name"])
+        data, reason = resource_type.handle_signal(row["data"], payload)
         await rows.update(db, stacks.RESOURCES, row["id"], {"data": data})
-        await kind.apply_signal(
-            db, ResourceContext(self._service, owner, {**row, "data": data}, row["properties"])
+        await resource_type.apply_signal(
+            db, ResourceContext(self._service, stack, {**row, "data": data}, row["properties"])
         )
         event_row = {
             **row,
             "action": "SIGNAL",
             "status": stacks.COMPLETE,
-            "reason": instead or reason,
+            "reason": masked_reason or reason,
         }
-        await stacks.record_event(db, self._service, owner, event_row)
-        await stacks.wake_worker(db, self._service, owner["root_id"])
+        await stacks.record_event(db, self._service, stack, event_row)
+        await stacks.wake_worker(db, self._service, stack["root_id"])
 
     async def events(self, call: ApiRequest) -> dict[str, Any]:
         """List a stack's events, oldest first by default.
@@ -317,8 +317,8 @@ class Resources:
                     db, sa.select(*order).where(in_tree, event_columns.id == marker)
                 )
                 if last is not None:
-                    sort_key, at = sa.tuple_(*order), tuple(last.values())
-                    conditions.append(sort_key < at if descending else sort_key > at)
+                    sort_key, marker_key = sa.tuple_(*order), tuple(last.values())
+                    conditions.append(sort_key < marker_key if descending else sort_key > marker_key)
                 elif descending:  # The marker event was purged, and so were all older events.
                     return {"events": []}
             statement = sa.select(stacks.EVENTS).where(in_tree, *conditions).limit(limit)
@@ -327,28 +327,28 @@ class Resources:
             )
             event_rows = await rows.fetch_all(db, ordered)
             names = sa.select(*stacks.TABLE.c["id", "name", "project_id"])
-            owners = await rows.fetch_all(db, names.where(stacks.TABLE.c.id.in_(tree)))
-        by_id = {owner["id"]: owner for owner in owners}
+            stack_rows = await rows.fetch_all(db, names.where(stacks.TABLE.c.id.in_(tree)))
+        by_id = {stack["id"]: stack for stack in stack_rows}
         # Heat's client builds the path of a nested stack from the name in this field.
         for row in event_rows:
-            begins = (row["action"], row["status"]) == (stacks.CREATE, stacks.IN_PROGRESS)
-            if begins and row["physical_id"] != row["stack_id"] and row["physical_id"] in by_id:
+            is_create_start = (row["action"], row["status"]) == (stacks.CREATE, stacks.IN_PROGRESS)
+            if is_create_start and row["physical_id"] != row["stack_id"] and row["physical_id"] in by_id:
                 row["physical_id"] = by_id[row["physical_id"]]["name"]
-        more = [{"href": view.url(call, root), "rel": "root_stack"}] if depth else []
+        extra_links = [{"href": view.url(call, root), "rel": "root_stack"}] if depth else []
         return {
-            "events": [view.event(call, by_id[row["stack_id"]], row, *more) for row in event_rows]
+            "events": [view.event(call, by_id[row["stack_id"]], row, *extra_links) for row in event_rows]
         }
 
     async def event(self, call: ApiRequest) -> dict[str, Any]:
         """Return one event."""
         async with self._database.read() as db:
-            owner = await find_stack(db, call)
+            stack = await find_stack(db, call)
             row = await rows.by_id(db, stacks.EVENTS, call.variables["event_id"])
-        if row is None or row["stack_id"] != owner["id"]:
+        if row is None or row["stack_id"] != stack["id"]:
             raise StackFault(404, "EntityNotFound", "The Event could not be found.")
         return {
             "event": {
-                **view.event(call, owner, row),
+                **view.event(call, stack, row),
                 "resource_type": row["resource_type"],
                 "resource_properties": {},
             }
@@ -395,27 +395,27 @@ class Resources:
 
         Deletions already started in other services continue regardless.
         """
-        ended = {"status": stacks.FAILED, "reason": stacks.INTERRUPTED}
+        interrupted = {"status": stacks.FAILED, "reason": stacks.INTERRUPTED}
         resource_columns, table = stacks.RESOURCES.c, stacks.TABLE.c
-        going = (
+        being_deleted = (
             resource_columns.action == stacks.DELETE,
             resource_columns.status == stacks.IN_PROGRESS,
         )
         deleting = stacks.RESOURCES.select().where(
-            resource_columns.stack_id.in_(stacks.tree(stack_id)), *going
+            resource_columns.stack_id.in_(stacks.tree(stack_id)), *being_deleted
         )
         for resource in await rows.fetch_all(db, deleting):
-            its = table.id == resource["physical_id"], table.owner_id == resource["stack_id"]
-            inner = await rows.fetch_one(db, stacks.TABLE.select().where(*its))
+            is_nested_stack = table.id == resource["physical_id"], table.owner_id == resource["stack_id"]
+            nested = await rows.fetch_one(db, stacks.TABLE.select().where(*is_nested_stack))
             if resource_type_of(resource["resolved_type"], resource["name"]).only_waits and not (
-                inner and inner["deleted_us"]
+                nested and nested["deleted_us"]
             ):
-                await rows.update(db, stacks.RESOURCES, resource["id"], ended)
-            if inner is not None and inner["status"] == stacks.IN_PROGRESS:
+                await rows.update(db, stacks.RESOURCES, resource["id"], interrupted)
+            if nested is not None and nested["status"] == stacks.IN_PROGRESS:
                 await stacks.change(
-                    db, self._service, inner, **ended, revision=inner["revision"] + 1
+                    db, self._service, nested, **interrupted, revision=nested["revision"] + 1
                 )
-                await stacks.interrupt(db, self._service, inner["id"])
+                await stacks.interrupt(db, self._service, nested["id"])
 
     def _action_columns(self, row: Row, action: str) -> Row:
         """Return the column changes that start a suspend, resume or check.
@@ -480,12 +480,12 @@ def _without_values(row: Row) -> Row:
     return {**row, "attributes": hidden_parameters.mask_values(row["attributes"])}
 
 
-def _number(call: ApiRequest, name: str, usual: int, most: int) -> int:
-    """Parse an integer query parameter, capped at `most`. Raises Fault 400."""
-    raw_value = call.query.get(name) or str(usual)
+def _number(call: ApiRequest, name: str, default: int, maximum: int) -> int:
+    """Parse an integer query parameter, capped at `maximum`. Raises Fault 400."""
+    raw_value = call.query.get(name) or str(default)
     if not raw_value.isascii() or not raw_value.isdigit() or len(raw_value) > 20:
         raise bad_request(f"Only integer is allowed for {name}, not {raw_value[:20]}.")
-    return min(int(raw_value), most)
+    return min(int(raw_value), maximum)
 
 
 def _order(call: ApiRequest, *, is_nested: bool) -> tuple[list[sa.Column[Any]], bool]:
@@ -496,10 +496,10 @@ def _order(call: ApiRequest, *, is_nested: bool) -> tuple[list[sa.Column[Any]], 
     direction = call.query.get("sort_dir") or "asc"
     if direction not in {"asc", "desc"}:
         raise bad_request(f"Unknown sort direction {direction[:20]}, must be asc or desc.")
-    in_time = ["created_us", "stack_id", "number"] if is_nested else ["number"]
+    time_columns = ["created_us", "stack_id", "number"] if is_nested else ["number"]
     keys = [value for name, value in call.query.fields if name == "sort_keys"]
     first = next((key for key in keys if key in {"event_time", "resource_type"}), None)
-    names = [first, *in_time] if first == "resource_type" else in_time
+    names = [first, *time_columns] if first == "resource_type" else time_columns
     return [stacks.EVENTS.c[name] for name in names], direction == "desc"
 
 

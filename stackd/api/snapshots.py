@@ -41,10 +41,10 @@ class Snapshots:
 
     def routes(self) -> list[Route]:
         """Return the snapshot routes."""
-        top, item_path = f"{STACK_PATH}/snapshots", f"{STACK_PATH}/snapshots/{{snapshot_id}}"
+        list_path, item_path = f"{STACK_PATH}/snapshots", f"{STACK_PATH}/snapshots/{{snapshot_id}}"
         return [
-            Route("GET", top, "stacks:list_snapshots", self.index),
-            Route("POST", top, "stacks:snapshot", self.create, 200, REQUEST_BODY),
+            Route("GET", list_path, "stacks:list_snapshots", self.index),
+            Route("POST", list_path, "stacks:snapshot", self.create, 200, REQUEST_BODY),
             Route("GET", item_path, "stacks:show_snapshot", self.show),
             Route("DELETE", item_path, "stacks:delete_snapshot", self.delete, 204),
             Route(
@@ -61,8 +61,8 @@ class Snapshots:
         stack, name = await find_stack(db, call), call.variables["snapshot_id"]
         row = await rows.by_id(db, snapshots.TABLE, name)
         if row is None or row["stack_id"] != stack["id"]:
-            text_ = f"The Snapshot ({name[:80]}) for Stack ({stack['name']}) could not be found."
-            raise StackFault(404, "EntityNotFound", text_)
+            message = f"The Snapshot ({name[:80]}) for Stack ({stack['name']}) could not be found."
+            raise StackFault(404, "EntityNotFound", message)
         return stack, row
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
@@ -143,34 +143,34 @@ class Snapshots:
             stack, _ = await self._load_addressed(db, call)
             check_not_in_progress(stack)
             if stack["action"] == stacks.SUSPEND:  # A suspended server cannot be rebuilt.
-                text_ = "Restoring a stack when it is suspended is not supported: resume it first."
-                raise StackFault(400, "NotSupported", text_)
+                message = "Restoring a stack when it is suspended is not supported: resume it first."
+                raise StackFault(400, "NotSupported", message)
             await change_owner(self._service, db, call, stack)
-            former = {
+            columns = {
                 "definition": definition,
                 "previous_definition": restore.stopped(stack["definition"]),
             }
-            await self._begin(db, stack, stacks.RESTORE, **former)
+            await self._begin(db, stack, stacks.RESTORE, **columns)
         return ApiResponse(None)
 
 
 async def _check_snapshot_supported(db: Connection, stack: Row) -> None:
     """Raise Fault 501 if the stack has anything that a snapshot cannot restore."""
-    text_ = ""
+    message = ""
     if is_amazon(stack["definition"]["template"]):
-        text_ = "Snapshots of stacks with CloudFormation templates are not supported"
+        message = "Snapshots of stacks with CloudFormation templates are not supported"
     for resource in await snapshots.tree_resources(db, stack["id"]):
         if resource["resolved_type"].startswith(UNSUPPORTED_TYPES):
-            text_ = f"Snapshots of {resource['kind']} are not supported: {resource['name']}"
+            message = f"Snapshots of {resource['kind']} are not supported: {resource['name']}"
         if resource["resolved_type"] == "OS::Nova::Server" and creates_volumes(
             resource["properties"]
         ):
-            text_ = (
+            message = (
                 "Snapshots of volumes that are not stack resources are not supported: "
                 f"{resource['name']}"
             )
-    if text_:
-        raise StackFault(501, "NotSupported", text_)
+    if message:
+        raise StackFault(501, "NotSupported", message)
 
 
 def render_snapshot(row: Row) -> Row:

@@ -24,8 +24,8 @@ CHANGES = (stacks.CREATE, stacks.UPDATE)
 
 def visible_export(call: ApiRequest, row: Row, exported: Row) -> Row:
     """Return a stack export, masked if the stack hides values from the caller."""
-    is_whole = not hides_values_from(row["definition"], call.identity, row["project_id"])
-    return exported if is_whole else view.masked(row, hidden_parameters.export_for_member(exported))
+    is_visible = not hides_values_from(row["definition"], call.identity, row["project_id"])
+    return exported if is_visible else view.masked(row, hidden_parameters.export_for_member(exported))
 
 
 def masked_error(call: ApiRequest, row: Row, error: Refused) -> StackFault:
@@ -41,13 +41,13 @@ def check_change(row: Row) -> bool:
     Raises:
         Fault: 400 if the stack is suspended, or 409 if another action is in progress.
     """
-    is_changed = row["status"] == stacks.IN_PROGRESS and row["action"] in CHANGES
-    if not is_changed:
+    supersedes = row["status"] == stacks.IN_PROGRESS and row["action"] in CHANGES
+    if not supersedes:
         check_not_in_progress(row)
     if (row["action"], row["status"]) == (stacks.SUSPEND, stacks.COMPLETE):
-        text_ = "Updating a stack when it is suspended is not supported."
-        raise StackFault(400, "NotSupported", text_)
-    return is_changed
+        message = "Updating a stack when it is suspended is not supported."
+        raise StackFault(400, "NotSupported", message)
+    return supersedes
 
 
 def check_rights(call: ApiRequest) -> None:
@@ -57,11 +57,11 @@ def check_rights(call: ApiRequest) -> None:
     """
     identity = call.identity
     if identity.access_limited or identity.trust_id:
-        text_ = (
+        message = (
             "This stack operation is not allowed with a trust or with credentials that have "
             "access rules."
         )
-        raise StackFault(403, "Forbidden", text_)
+        raise StackFault(403, "Forbidden", message)
 
 
 async def change_owner(service: Service, db: Connection, call: ApiRequest, row: Row) -> None:
@@ -79,8 +79,8 @@ async def change_owner(service: Service, db: Connection, call: ApiRequest, row: 
 async def new_owner_columns(service: Service, db: Connection, call: ApiRequest, row: Row) -> Row:
     """Return the owner columns to set, or an empty dict if the owner stays."""
     project_id = row["project_id"]
-    is_from_here = call.identity.project_id == project_id
-    if not is_from_here and await service.roles_of(db, project_id, row["user_id"]):
+    is_same_project = call.identity.project_id == project_id
+    if not is_same_project and await service.roles_of(db, project_id, row["user_id"]):
         return {}
     return {"user_id": call.identity.user_id, "user_name": call.identity.user_name}
 
@@ -90,5 +90,5 @@ def check_not_in_progress(row: Row) -> None:
     if row["deleted_us"]:
         raise stacks.not_found(row["id"])
     if row["status"] == stacks.IN_PROGRESS:
-        text_ = f"Stack {row['name']} already has an action ({row['action']}) in progress."
-        raise StackFault(409, "ActionInProgress", text_)
+        message = f"Stack {row['name']} already has an action ({row['action']}) in progress."
+        raise StackFault(409, "ActionInProgress", message)

@@ -51,8 +51,8 @@ def list_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
 def list_order(call: ApiRequest) -> tuple[sa.ColumnElement[Any], ...]:
     """Return the SQL sort order for a stack list request."""
     table = stacks.TABLE
-    by = table.c[SORT_COLUMNS.get(call.query.get("sort_keys") or "", "created_us")]
-    return by if call.query.get("sort_dir") == "asc" else by.desc(), table.c.id
+    sort_column = table.c[SORT_COLUMNS.get(call.query.get("sort_keys") or "", "created_us")]
+    return sort_column if call.query.get("sort_dir") == "asc" else sort_column.desc(), table.c.id
 
 
 def has_tags(call: ApiRequest, row: Row) -> bool:
@@ -70,15 +70,15 @@ def has_tags(call: ApiRequest, row: Row) -> bool:
     )
 
 
-def list_page(call: ApiRequest, names: list[str]) -> list[str]:
+def list_page(call: ApiRequest, stack_ids: list[str]) -> list[str]:
     """Return one page of stack IDs. Raises Fault 400 for an invalid marker or limit."""
     marker, limit = call.query.get("marker"), call.query.get("limit")
     if marker:
-        if marker not in names:
+        if marker not in stack_ids:
             raise bad_request(f"The marker {marker[:80]} could not be found.")
-        names = names[names.index(marker) + 1 :]
+        stack_ids = stack_ids[stack_ids.index(marker) + 1 :]
     if limit is None:
-        return names[:LIST_MAX]
+        return stack_ids[:LIST_MAX]
     if not limit.isascii() or not limit.isdigit():
         raise bad_request(f"Only integer is allowed for limit, not {limit[:20]}.")
-    return names[: min(int(limit), LIST_MAX)]
+    return stack_ids[: min(int(limit), LIST_MAX)]

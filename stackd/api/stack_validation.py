@@ -17,20 +17,20 @@ from stackd.template.definition import (
 from stackd.validation.nested import check_all
 
 
-def stored_definition(definition: StackDefinition, design: ResolvedTemplate) -> Row:
+def stored_definition(definition: StackDefinition, resolved: ResolvedTemplate) -> Row:
     """Return the definition to store, with only the imports that the template uses."""
-    for name in design.template.outputs:
-        design.output(name)
-    imports = {name: definition.imports[name] for name in sorted(design.imported_names)}
+    for name in resolved.template.outputs:
+        resolved.output(name)
+    imports = {name: definition.imports[name] for name in sorted(resolved.imported_names)}
     stored: Row = msgspec.to_builtins(msgspec.structs.replace(definition, imports=imports))
     return stored
 
 
 def validate_stack(service: Service, row: Row) -> ResolvedTemplate:
     """Resolve a stack's template and validate all resources. Raises TemplateFault."""
-    design = stacks.resolve_template(row)
-    check_all(service, row, design)
-    return design
+    resolved = stacks.resolve_template(row)
+    check_all(service, row, resolved)
+    return resolved
 
 
 def parse_tags(value: Any) -> list[str]:

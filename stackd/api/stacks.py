@@ -113,11 +113,11 @@ class Stacks:
                 body_bytes_max=BODY_BYTES_MAX,
             )
 
-        looked_up = [
+        redirects = [
             Route(
-                method, f"{STACKS_PATH}/{{stack_name}}{more}", rule_of(method), self.redirect, 302
+                method, f"{STACKS_PATH}/{{stack_name}}{subpath}", rule_of(method), self.redirect, 302
             )
-            for more, methods in BY_NAME.items()
+            for subpath, methods in BY_NAME.items()
             for method in methods.split()
         ]
         return [
@@ -125,7 +125,7 @@ class Stacks:
             route("POST", STACKS_PATH, "create", self.create, 201),
             route("GET", f"{STACKS_PATH}/detail", "detail", self.index),
             route("POST", f"{STACKS_PATH}/preview", "preview", self.preview),
-            *looked_up,
+            *redirects,
             route("GET", STACK_PATH, "show", self.show),
             route("PUT", STACK_PATH, "update", self.update, 202),
             route("PATCH", STACK_PATH, "update_patch", self.update, 202),
@@ -146,12 +146,12 @@ class Stacks:
         async with self._database.read() as db:
             row = await find_stack(db, call)
         parts = {name: quote(value, safe="") for name, value in call.variables.items()}
-        more = (
+        subpath = (
             call.route.path.removeprefix(f"{STACKS_PATH}/{{stack_name}}").strip("/").format(**parts)
         )
         query = f"?{call.request.query}" if call.request.query else ""
-        where = view.url(call, row, *([more] if more else [])) + query
-        return ApiResponse(None, 302, (("Location", where),))
+        location = view.url(call, row, *([subpath] if subpath else [])) + query
+        return ApiResponse(None, 302, (("Location", location),))
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List the project's stacks, newest first, or all projects' with `global_tenant`."""
@@ -162,14 +162,14 @@ class Stacks:
         async with self._database.read() as db:
             statement = sa.select(table.c.id, table.c.tags).where(*list_conditions(call))
             candidates = await rows.fetch_all(db, statement.order_by(*list_order(call)))
-            names = [row["id"] for row in candidates if has_tags(call, row)]
-            page = list_page(call, names)
+            stack_ids = [row["id"] for row in candidates if has_tags(call, row)]
+            page = list_page(call, stack_ids)
             page_statement = view.SELECT_SUMMARY.where(table.c.id.in_(page))
             rows_by_id = {row["id"]: row for row in await rows.fetch_all(db, page_statement)}
         response: dict[str, Any] = {
-            "stacks": [view.render_summary(call, rows_by_id[name]) for name in page]
+            "stacks": [view.render_summary(call, rows_by_id[stack_id]) for stack_id in page]
         }
-        return response | ({"count": len(names)} if query.flag("with_count") else {})
+        return response | ({"count": len(stack_ids)} if query.flag("with_count") else {})
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Validate and store a new stack, then start creating or adopting it."""
@@ -190,7 +190,7 @@ class Stacks:
         return ApiResponse(body, headers=(("Location", view.url(call, row)),))
 
     async def _requested_definition(
-        self, call: ApiRequest, body: Row, former: StackDefinition | None = None
+        self, call: ApiRequest, body: Row, previous: StackDefinition | None = None
     ) -> StackDefinition:
         """Build the stack definition from a request, including the available imports.
 
@@ -198,37 +198,37 @@ class Stacks:
             TemplateFault: The template, environment or files are invalid.
         """
         definition, is_fetched = await sources.definition_from_request(
-            self._service, stack_owner(call), body, former
+            self._service, stack_owner(call), body, previous
         )
         definition = await exports.with_imports_and_region(
             self._service, call.identity.project_id, definition
         )
-        parts = [] if former is None else [former.admins]
-        parts += [()] if is_fetched else []
+        contributors = [] if previous is None else [previous.admins]
+        contributors += [()] if is_fetched else []
         # The CloudFormation API passes on the administrators that supplied the input.
         if "admins" in body:
-            parts.append(body["admins"] or ())
-        admins = contributing_admins(call.identity, call.variables["project_id"], *parts)
+            contributors.append(body["admins"] or ())
+        admins = contributing_admins(call.identity, call.variables["project_id"], *contributors)
         hiders = contributing_admins(call.identity, call.variables["project_id"])
         # The author of a change set supplied its values.
         hiders = hiders or tuple(body.get("hiders") or ())
-        if former is not None:
-            hiders = hiders or former.hiders
-            definition = msgspec.structs.replace(definition, secrets=former.secrets)
+        if previous is not None:
+            hiders = hiders or previous.hiders
+            definition = msgspec.structs.replace(definition, secrets=previous.secrets)
         return msgspec.structs.replace(definition, admins=admins, hiders=hiders)
 
     async def _definition_to_store(
-        self, call: ApiRequest, definition: StackDefinition, design: ResolvedTemplate
+        self, call: ApiRequest, definition: StackDefinition, resolved: ResolvedTemplate
     ) -> Row:
         """Return the definition to store. Authors of imported values count as contributors."""
-        stored: Row = await self._service.offload(stored_definition, definition, design)
+        stored: Row = await self._service.offload(stored_definition, definition, resolved)
         if stored["admins"] and stored["imports"]:
             project_id = call.variables["project_id"]
-            parts = await exports.contributors_of(
+            contributors = await exports.contributors_of(
                 self._service, project_id, list(stored["imports"])
             )
             stored["admins"] = contributing_admins(
-                call.identity, project_id, stored["admins"], *parts
+                call.identity, project_id, stored["admins"], *contributors
             )
         return stored
 
@@ -239,11 +239,11 @@ class Stacks:
         identity = call.identity
         name = str(body.get("stack_name") or "")
         if not NAME.fullmatch(name):
-            text_ = (
+            message = (
                 f"Invalid stack name {name[:80]} must contain only alphanumeric or _-. "
                 "characters and start with a letter"
             )
-            raise StackFault(400, "StackValidationFailed", text_)
+            raise StackFault(400, "StackValidationFailed", message)
         row = stacks.new_row(
             self._service,
             name,
@@ -257,24 +257,24 @@ class Stacks:
         try:
             definition = await self._requested_definition(call, body)
             row["definition"] = msgspec.to_builtins(definition)
-            design = await self._service.offload(validate_stack, self._service, row)
+            resolved = await self._service.offload(validate_stack, self._service, row)
             await custom_constraints.check(
-                ResourceContext(self._service, row, {"data": {}}, {}), design
+                ResourceContext(self._service, row, {"data": {}}, {}), resolved
             )
-            row["definition"] = await self._definition_to_store(call, definition, design)
+            row["definition"] = await self._definition_to_store(call, definition, resolved)
         except TemplateFault as error:
             raise invalid(error) from None
-        return row, design
+        return row, resolved
 
     async def preview(self, call: ApiRequest) -> dict[str, Any]:
         """Return the stack and resources that a create request would produce."""
-        row, design = await self._new_stack(call, call.body)
+        row, resolved = await self._new_stack(call, call.body)
         try:
-            resource_previews = await self._service.offload(outline, self._service, row, design)
+            resource_previews = await self._service.offload(outline, self._service, row, resolved)
         except TemplateFault as error:
             raise invalid(error) from None
         document = await self._service.offload(
-            view.render_stack, call, {**row, "id": PLACEHOLDER_ID}, design, NO_OUTPUTS
+            view.render_stack, call, {**row, "id": PLACEHOLDER_ID}, resolved, NO_OUTPUTS
         )
         secrets = await self._service.offload(secrets_of, stacks.load_definition(row["definition"]))
         resource_previews = await self._service.offload(
@@ -285,13 +285,13 @@ class Stacks:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return a stack with its parameters and outputs."""
         row, is_withheld = await self._load_for_caller(call)
-        design = await self._service.offload(view.resolve_or_none, row)
+        resolved = await self._service.offload(view.resolve_or_none, row)
         stack_outputs = NO_OUTPUTS
-        if design is not None and not row["deleted_us"]:
-            stack_outputs = await self._outputs(call, row, design)
-        document = await self._service.offload(view.render_stack, call, row, design, stack_outputs)
-        if is_withheld and design is not None:
-            document["parameters"] |= hidden_parameters.mask_values(design.parameters)
+        if resolved is not None and not row["deleted_us"]:
+            stack_outputs = await self._outputs(call, row, resolved)
+        document = await self._service.offload(view.render_stack, call, row, resolved, stack_outputs)
+        if is_withheld and resolved is not None:
+            document["parameters"] |= hidden_parameters.mask_values(resolved.parameters)
         return {"stack": document}
 
     async def _requested_change(
@@ -308,35 +308,35 @@ class Stacks:
                 row,
                 await self._service.offload(hidden_parameters.definition_for_member, stored),
             )
-        former = stacks.load_definition(stored)
+        previous = stacks.load_definition(stored)
         patch = call.request.method == "PATCH" or body.get("existing")
         if not patch and not (body.get("template") or body.get("template_url")):
             raise bad_request("No template specified")
         try:
-            requested = await self._requested_definition(call, body, former if patch else None)
+            requested = await self._requested_definition(call, body, previous if patch else None)
             is_same = all(
-                getattr(requested, part) == getattr(former, part)
+                getattr(requested, part) == getattr(previous, part)
                 for part in abandon_adopt.DEFINITION_FIELDS
             )
             # An update that changes nothing else resumes a failed restore.
-            left = row["definition"] if patch and is_same else restore.stopped(row["definition"])
-            requested = msgspec.structs.replace(requested, restoring=restore.order_of(left))
+            base_definition = row["definition"] if patch and is_same else restore.stopped(row["definition"])
+            requested = msgspec.structs.replace(requested, restoring=restore.order_of(base_definition))
             updated_row = {**row, "definition": msgspec.to_builtins(requested)}
-            design = await self._service.offload(validate_stack, self._service, updated_row)
+            resolved = await self._service.offload(validate_stack, self._service, updated_row)
             if (before := await self._service.offload(view.resolve_or_none, row)) is not None:
-                check_immutable(design.template, before.parameters, design.parameters)
-            task = ResourceContext(
+                check_immutable(resolved.template, before.parameters, resolved.parameters)
+            context = ResourceContext(
                 self._service,
                 {**updated_row, **stack_owner(call), "project_id": row["project_id"]},
                 {"data": {}},
                 {},
             )
-            await custom_constraints.check(task, design, before.parameters if before else None)
-            design.reset_budget(design.evaluate)
+            await custom_constraints.check(context, resolved, before.parameters if before else None)
+            resolved.reset_budget(resolved.evaluate)
             # Called only to raise on unsupported changes.
-            await self._service.offload(preview.changes, design, resource_rows)
-            exported = await self._service.offload(design.exported)
-            return _Change(await self._definition_to_store(call, requested, design), exported)
+            await self._service.offload(preview.changes, resolved, resource_rows)
+            exported = await self._service.offload(resolved.exported)
+            return _Change(await self._definition_to_store(call, requested, resolved), exported)
         except TemplateFault as error:
             raise await self._service.offload(masked_error, call, row, error) from None
 
@@ -363,14 +363,14 @@ class Stacks:
                 "action": stacks.UPDATE,
                 "definition": change.definition,
             }
-            top_level, *within = await levels(self._service, updated_row, ResourceBudget())
+            top_level, *nested_levels = await levels(self._service, updated_row, ResourceBudget())
         except Refused as error:
             raise await self._service.offload(masked_error, call, row, error) from None
         resource_changes = await self._service.offload(view.changes, *top_level)
-        for inner, changes in within if call.query.flag("show_nested") else ():
-            location = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
+        for nested, changes in nested_levels if call.query.flag("show_nested") else ():
+            location = {"stack_name": nested["name"], "parent_resource": nested["parent_resource"]}
             for change_type, entries in (
-                await self._service.offload(view.changes, inner, changes)
+                await self._service.offload(view.changes, nested, changes)
             ).items():
                 resource_changes[change_type] += [entry | location for entry in entries]
         for entry in itertools.chain(*resource_changes.values()) if is_withheld else ():
@@ -399,14 +399,14 @@ class Stacks:
             raise await self._service.offload(masked_error, call, row, error) from None
         async with self._database.write() as db:
             before, row = row, await find_stack(db, call)
-            is_changed = check_change(row)
-            former = (
+            supersedes = check_change(row)
+            previous = (
                 row["previous_definition"]
-                if is_changed and row["previous_definition"]
+                if supersedes and row["previous_definition"]
                 else row["definition"]
             )
-            is_other = restore.order_of(row["definition"]) != restore.order_of(before["definition"])
-            if row["revision"] != before["revision"] or is_other:
+            restore_changed = restore.order_of(row["definition"]) != restore.order_of(before["definition"])
+            if row["revision"] != before["revision"] or restore_changed:
                 raise StackFault(
                     409, "ActionInProgress", f"Stack {row['name']} was modified concurrently."
                 )
@@ -417,7 +417,7 @@ class Stacks:
             action = stacks.CREATE if is_new else stacks.UPDATE
             columns: Row = {
                 "definition": change.definition,
-                "previous_definition": None if is_new else restore.stopped(former),
+                "previous_definition": None if is_new else restore.stopped(previous),
                 "action": action,
                 "status": stacks.IN_PROGRESS,
                 "reason": f"Stack {action} started",
@@ -485,8 +485,8 @@ class Stacks:
             row = await find_stack(db, call)
             check_not_in_progress(row)
             if row["owner_id"] is not None:
-                text_ = f"{row['name']} is within a stack: abandon the root stack instead"
-                raise StackFault(409, "ActionInProgress", text_)
+                message = f"{row['name']} is within a stack: abandon the root stack instead"
+                raise StackFault(409, "ActionInProgress", message)
             await exports.check_free(db, row)
             exported = await abandon_adopt.export_stack(db, row)
             await abandon_adopt.abandon_stack(db, self._service, row)
@@ -507,20 +507,20 @@ class Stacks:
         """
         row, is_withheld = await self._load_for_caller(call)
         document = dict(row["definition"]["environment"])
-        design = await self._service.offload(view.resolve_or_none, row)
+        resolved = await self._service.offload(view.resolve_or_none, row)
         hidden = {*document["parameters"], *document["parameter_defaults"]}
-        if design is not None and not is_withheld:
-            others = (
-                hidden - design.parameters.keys() if hidden_parameters.is_read_only(call) else set()
+        if resolved is not None and not is_withheld:
+            also_hidden = (
+                hidden - resolved.parameters.keys() if hidden_parameters.is_read_only(call) else set()
             )
             if hides_values_from(row["definition"], call.identity, row["project_id"]):
-                others = {
-                    *others,
+                also_hidden = {
+                    *also_hidden,
                     *await self._service.offload(
                         hidden_parameters.nested_hidden_defaults, row["definition"]
                     ),
                 }
-            hidden = view.hidden_in(design).union(others)
+            hidden = view.hidden_in(resolved).union(also_hidden)
         for part in ("parameters", "parameter_defaults"):
             document[part] = {
                 name: HIDDEN if name in hidden else value for name, value in document[part].items()
@@ -546,18 +546,18 @@ class Stacks:
 
     async def _load_outputs(self, call: ApiRequest) -> tuple[ResolvedTemplate, stacks.Outputs]:
         row = await self._row(call)
-        design = await self._service.offload(stacks.resolve_template, row)
-        return design, await self._outputs(call, row, design)
+        resolved = await self._service.offload(stacks.resolve_template, row)
+        return resolved, await self._outputs(call, row, resolved)
 
     async def _outputs(
-        self, call: ApiRequest, row: Row, design: ResolvedTemplate
+        self, call: ApiRequest, row: Row, resolved: ResolvedTemplate
     ) -> stacks.Outputs:
-        if not design.template.outputs:
+        if not resolved.template.outputs:
             return NO_OUTPUTS
         async with self._database.read() as db:
             resource_rows = await stacks.resources_of(db, row["id"])
-        resource_rows = await with_consoles(self._service, call, design, resource_rows)
-        stack_outputs = await self._service.offload(stacks.outputs_of, design, resource_rows)
+        resource_rows = await with_consoles(self._service, call, resolved, resource_rows)
+        stack_outputs = await self._service.offload(stacks.outputs_of, resolved, resource_rows)
         if hidden_parameters.is_read_only(call) or hides_values_from(
             row["definition"], call.identity, row["project_id"]
         ):
@@ -572,8 +572,8 @@ class Stacks:
 
     async def outputs(self, call: ApiRequest) -> dict[str, Any]:
         """List the names and descriptions of the stack's outputs."""
-        design, _ = await self._load_outputs(call)
-        declared = design.template.outputs.values()
+        resolved, _ = await self._load_outputs(call)
+        declared = resolved.template.outputs.values()
         return {
             "outputs": [
                 {"output_key": output.name, "description": view.output_description(output)}
@@ -583,8 +583,8 @@ class Stacks:
 
     async def output(self, call: ApiRequest) -> dict[str, Any]:
         """Return one output of the stack."""
-        design, stack_outputs = await self._load_outputs(call)
+        resolved, stack_outputs = await self._load_outputs(call)
         name = call.variables["output_key"]
         if name not in stack_outputs.values:
             raise StackFault(404, "NotFound", f"Specified output key {name[:255]} not found.")
-        return {"output": view.output(design, name, stack_outputs)}
+        return {"output": view.output(resolved, name, stack_outputs)}

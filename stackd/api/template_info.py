@@ -65,38 +65,38 @@ class TemplateInfo:
 
     def routes(self) -> list[Route]:
         """Return the template information routes."""
-        top = "/v1/{project_id}"
+        base_path = "/v1/{project_id}"
         return [
             Route(
                 "POST",
-                f"{top}/validate",
+                f"{base_path}/validate",
                 "stacks:validate_template",
                 limit_nesting(self.validate),
                 200,
                 any_object,
                 body_bytes_max=BODY_BYTES_MAX,
             ),
-            Route("GET", f"{top}/resource_types", "stacks:list_resource_types", self.types),
+            Route("GET", f"{base_path}/resource_types", "stacks:list_resource_types", self.types),
             Route(
-                "GET", f"{top}/resource_types/{{type_name}}", "stacks:resource_schema", self.schema
+                "GET", f"{base_path}/resource_types/{{type_name}}", "stacks:resource_schema", self.schema
             ),
             Route(
                 "GET",
-                f"{top}/resource_types/{{type_name}}/template",
+                f"{base_path}/resource_types/{{type_name}}/template",
                 "stacks:generate_template",
                 self.example,
             ),
             Route(
-                "GET", f"{top}/template_versions", "stacks:list_template_versions", self.versions
+                "GET", f"{base_path}/template_versions", "stacks:list_template_versions", self.versions
             ),
             Route(
                 "GET",
-                f"{top}/template_versions/{{version}}/functions",
+                f"{base_path}/template_versions/{{version}}/functions",
                 "stacks:list_template_functions",
                 self.functions,
             ),
-            Route("GET", f"{top}/services", "service:index", self.services),
-            Route("GET", f"{top}/build_info", "build_info:build_info", self.build),
+            Route("GET", f"{base_path}/services", "service:index", self.services),
+            Route("GET", f"{base_path}/build_info", "build_info:build_info", self.build),
         ]
 
     async def validate(self, call: ApiRequest) -> dict[str, Any]:
@@ -105,30 +105,30 @@ class TemplateInfo:
         Custom constraints are checked only for values that the request supplies.
         """
         require_own_project(call)
-        borne = _ignored_errors(call)
+        warning_codes = _ignored_errors(call)
         try:
             definition, _ = await sources.definition_from_request(
                 self._service, stack_owner(call), call.body
             )
-            result, design = await self._service.offload(self._validate, call, definition, borne)
+            result, resolved = await self._service.offload(self._validate, call, definition, warning_codes)
             admins = contributing_admins(call.identity, call.identity.project_id)
             stack = {**stack_owner(call), "action": stacks.INIT, "definition": {"admins": admins}}
             supplied = {
                 *definition.environment.parameters,
                 *definition.environment.parameter_defaults,
             }
-            usual = {
-                name: value for name, value in design.parameters.items() if name not in supplied
+            defaulted = {
+                name: value for name, value in resolved.parameters.items() if name not in supplied
             }
             await custom_constraints.check(
-                ResourceContext(self._service, stack, {"data": {}}, {}), design, usual
+                ResourceContext(self._service, stack, {"data": {}}, {}), resolved, defaulted
             )
         except TemplateFault as error:
             raise invalid(error) from None
         return result
 
     def _validate(
-        self, call: ApiRequest, definition: StackDefinition, borne: Collection[str]
+        self, call: ApiRequest, definition: StackDefinition, warning_codes: Collection[str]
     ) -> tuple[dict[str, Any], ResolvedTemplate]:
         try:
             definition = msgspec.structs.replace(definition, region=self._service.region)
@@ -142,15 +142,15 @@ class TemplateInfo:
                 for name, schema in template.parameters.items()
                 if is_missing(schema, supplied.get(name, schema.get("default")))
             ]
-            facts_row = {
+            placeholder_row = {
                 "name": "validated",
                 "id": PLACEHOLDER_ID,
                 "project_id": call.identity.project_id,
             }
-            facts = stacks.pseudo_parameters(facts_row)
-            design = ResolvedTemplate(definition, facts, evaluate=Expressions(), unknown=unknown)
-            stack = {**facts_row, "definition": msgspec.to_builtins(definition)}
-            warnings = check_within.validate(self._service, stack, design, borne)
+            pseudo_parameters = stacks.pseudo_parameters(placeholder_row)
+            resolved = ResolvedTemplate(definition, pseudo_parameters, evaluate=Expressions(), unknown=unknown)
+            stack = {**placeholder_row, "definition": msgspec.to_builtins(definition)}
+            warnings = check_within.validate(self._service, stack, resolved, warning_codes)
         except TemplateFault as error:
             raise invalid(error) from None
         environment = definition.environment
@@ -168,7 +168,7 @@ class TemplateInfo:
             result["Warnings"] = list(warnings.values())
         if call.query.flag("show_nested"):
             try:
-                nested = self._nested(stack, design, ResourceBudget(), stacks.DEPTH_MAX, borne)
+                nested = self._nested(stack, resolved, ResourceBudget(), stacks.DEPTH_MAX, warning_codes)
             except TemplateFault as error:
                 raise invalid(error) from None
             if nested:
@@ -179,33 +179,33 @@ class TemplateInfo:
             "resource_registry": registry,
             "event_sinks": [],
         }
-        return result, design
+        return result, resolved
 
     def _nested(
         self,
         stack: Row,
-        design: ResolvedTemplate,
-        room: ResourceBudget,
+        resolved: ResolvedTemplate,
+        budget: ResourceBudget,
         depth: int,
-        borne: Collection[str],
+        warning_codes: Collection[str],
     ) -> dict[str, Any]:
         """Describe the parameters of each nested template. Raises TemplateFault."""
-        room.charge(design)
+        budget.charge(resolved)
         result = {}
-        for name, resource in design.resources.items():
+        for name, resource in resolved.resources.items():
             try:
-                inner = resolve_nested(self._service, stack, design, name) if depth else None
+                inner = resolve_nested(self._service, stack, resolved, name) if depth else None
             except TemplateFault as error:
-                if error.code not in borne:
+                if error.code not in warning_codes:
                     raise
                 inner = None
             if inner is None:
                 continue
-            row, its = inner
+            row, nested_template = inner
             description = _describe_parameters(
-                its.template, row["definition"]["environment"]["parameters"]
+                nested_template.template, row["definition"]["environment"]["parameters"]
             )
-            if nested := self._nested(row, its, room, depth - 1, borne):
+            if nested := self._nested(row, nested_template, budget, depth - 1, warning_codes):
                 description["NestedParameters"] = nested
             result[name] = {**description, "Type": resource.type}
         return result
@@ -244,12 +244,12 @@ class TemplateInfo:
 
     async def schema(self, call: ApiRequest) -> dict[str, Any]:
         """Return the properties and attributes of a resource type."""
-        kind = self._resource_type(call)
+        resource_type = self._resource_type(call)
         return {
             "resource_type": call.variables["type_name"],
-            "properties": _properties(kind.template_properties or kind.properties),
+            "properties": _properties(resource_type.template_properties or resource_type.properties),
             "attributes": {
-                name: {"description": description} for name, description in kind.attributes.items()
+                name: {"description": description} for name, description in resource_type.attributes.items()
             },
             "support_status": {
                 "status": SUPPORTED,
@@ -257,14 +257,14 @@ class TemplateInfo:
                 "version": None,
                 "previous_status": None,
             },
-            "description": kind.__doc__ or "",
+            "description": resource_type.__doc__ or "",
         }
 
     async def example(self, call: ApiRequest) -> dict[str, Any]:
         """Generate a template with one resource whose properties are parameters."""
-        kind, name = self._resource_type(call), call.variables["type_name"]
-        own_name = name.rpartition(":")[2]
-        kinds = {
+        resource_type, name = self._resource_type(call), call.variables["type_name"]
+        short_name = name.rpartition(":")[2]
+        parameter_types = {
             "list": "comma_delimited_list",
             "map": "json",
             "integer": "number",
@@ -272,11 +272,11 @@ class TemplateInfo:
             "any": "string",
         }
         parameters: dict[str, dict[str, Any]] = {}
-        for key, schema in (kind.template_properties or kind.properties).items():
+        for key, schema in (resource_type.template_properties or resource_type.properties).items():
             if schema is NOT_IMPLEMENTED:
                 continue
             parameters[key] = {
-                "type": kinds.get(schema.kind, schema.kind),
+                "type": parameter_types.get(schema.kind, schema.kind),
                 "description": schema.description,
             }
             if schema.default is not None or not schema.required:
@@ -285,20 +285,20 @@ class TemplateInfo:
                 parameters[key]["constraints"] = [{"allowed_values": list(schema.allowed)}]
         # Heat defaults to the CloudFormation format.
         if call.query.get("template_type") != "hot":
-            return _cfn_example(name, own_name, parameters, kind)
+            return _cfn_example(name, short_name, parameters, resource_type)
         return {
             "heat_template_version": "2016-10-14",
-            "description": f"Initial template of {own_name}",
+            "description": f"Initial template of {short_name}",
             "parameters": parameters,
             "resources": {
-                own_name: {
+                short_name: {
                     "type": name,
                     "properties": {key: {"get_param": key} for key in parameters},
                 }
             },
             "outputs": {
-                key: {"description": description, "value": {"get_attr": [own_name, key]}}
-                for key, description in kind.attributes.items()
+                key: {"description": description, "value": {"get_attr": [short_name, key]}}
+                for key, description in resource_type.attributes.items()
             },
         }
 
@@ -328,12 +328,12 @@ class TemplateInfo:
         version = CFN_VERSIONS.get(requested) or ALIASES.get(requested, requested)
         if version not in VERSIONS and requested not in CFN_VERSIONS:
             raise StackFault(404, "NotFound", f"Template with version {requested[:80]} not found")
-        dialect = template_version(version)
-        available = dialect.functions
+        language = template_version(version)
+        available = language.functions
         if call.query.flag("with_condition_func") and (
             requested in CFN_VERSIONS or version >= "2016-10-14"
         ):
-            available = {**dialect.conditions, **available}
+            available = {**language.conditions, **available}
         return {
             "template_functions": [
                 {"functions": name, "description": _function_description(function)}
@@ -372,8 +372,8 @@ def _ignored_errors(call: ApiRequest) -> frozenset[str]:
         Fault: 400 for an unknown code in `ignore_errors`.
     """
     codes = set((call.query.get("ignore_errors") or "").split(",")) - {""}
-    if others := sorted(codes - {unsupported.ERROR_CODE}):
-        raise bad_request(f"Invalid codes in ignore_errors : {others!r:.200}")
+    if unknown_codes := sorted(codes - {unsupported.ERROR_CODE}):
+        raise bad_request(f"Invalid codes in ignore_errors : {unknown_codes!r:.200}")
     return WARNING_CODES | {unsupported.UNAVAILABLE} if codes else WARNING_CODES
 
 
@@ -411,8 +411,8 @@ def _describe_parameters(template: Template, supplied: Mapping[str, Any]) -> dic
         constraints = schema.get("constraints") or ()
         for constraint in constraints:
             entry |= _constraint(constraint)
-        if about := [str(item["description"]) for item in constraints if item.get("description")]:
-            entry["ConstraintDescription"] = " ".join(about)
+        if description := [str(item["description"]) for item in constraints if item.get("description")]:
+            entry["ConstraintDescription"] = " ".join(description)
         result["Parameters"][name] = entry
     return result
 
@@ -437,7 +437,7 @@ def _constraint(constraint: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _cfn_example(
-    name: str, own_name: str, parameters: Mapping[str, Any], kind: ResourceType
+    name: str, short_name: str, parameters: Mapping[str, Any], resource_type: ResourceType
 ) -> dict[str, Any]:
     """Return the example template of a resource type in CloudFormation format."""
     parts = {"type": "Type", "description": "Description", "default": "Default"}
@@ -450,15 +450,15 @@ def _cfn_example(
         for constraint in parameter.get("constraints", ()):
             cfn_parameters[key] |= _constraint(constraint)
     outputs = {
-        key: {"Description": about, "Value": {"Fn::GetAtt": [own_name, key]}}
-        for key, about in kind.attributes.items()
+        key: {"Description": description, "Value": {"Fn::GetAtt": [short_name, key]}}
+        for key, description in resource_type.attributes.items()
     }
     resource = {"Type": name, "Properties": {key: {"Ref": key} for key in parameters}}
     return {
         "HeatTemplateFormatVersion": "2012-12-12",
-        "Description": f"Initial template of {own_name}",
+        "Description": f"Initial template of {short_name}",
         "Parameters": cfn_parameters,
-        "Resources": {own_name: resource},
+        "Resources": {short_name: resource},
         "Outputs": outputs,
     }
 
@@ -481,13 +481,13 @@ def _property(schema: Property) -> dict[str, Any]:
         document["default"] = schema.default
     if schema.allowed:
         document["constraints"] = [{"allowed_values": list(schema.allowed)}]
-    ends = {
+    bounds = {
         name: end
         for name, end in (("min", schema.minimum), ("max", schema.maximum))
         if end is not None
     }
-    if ends:
-        document["constraints"] = [{"range": ends}]
+    if bounds:
+        document["constraints"] = [{"range": bounds}]
     if schema.parts:
         parts = _properties(schema.parts)
         document["schema"] = (

@@ -36,9 +36,9 @@ async def render_outputs(service: Service, call: ApiRequest, value: Any) -> Any:
     if call.is_allowed("resource:signal", {"project_id": project_id}):
         return value
     project_stacks = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
-    of_keys = resources.c.resolved_type == ACCESS_KEY, resources.c.stack_id.in_(project_stacks)
+    is_access_key = resources.c.resolved_type == ACCESS_KEY, resources.c.stack_id.in_(project_stacks)
     async with service.database.read() as db:
-        key_rows = await rows.fetch_all(db, sa.select(resources.c.data).where(*of_keys))
+        key_rows = await rows.fetch_all(db, sa.select(resources.c.data).where(*is_access_key))
     keys = (re.escape(key_row["data"]["key"]) for key_row in key_rows if key_row["data"].get("key"))
     return await service.offload(masking.masked, value, re.compile("|".join((SIGNAL, *keys))))
 
@@ -48,21 +48,21 @@ def for_readers(service: Service, handler: Handler) -> Handler:
 
     async def wrapper(call: ApiRequest) -> Any:
         result = await handler(call)
-        is_whole = isinstance(result, ApiResponse)  # A redirect, which has no body to mask.
-        return result if is_whole else await render_outputs(service, call, result)
+        is_redirect = isinstance(result, ApiResponse)  # A redirect, which has no body to mask.
+        return result if is_redirect else await render_outputs(service, call, result)
 
     return wrapper
 
 
-def url(call: ApiRequest, row: Row, *more: str) -> str:
+def url(call: ApiRequest, row: Row, *subpath: str) -> str:
     """Return the URL of a stack or of a path below it."""
-    parts = ("v1", row["project_id"], "stacks", quote(row["name"], safe=""), row["id"], *more)
+    parts = ("v1", row["project_id"], "stacks", quote(row["name"], safe=""), row["id"], *subpath)
     return call.url(*parts)
 
 
-def links(call: ApiRequest, row: Row, *more: str) -> list[dict[str, str]]:
+def links(call: ApiRequest, row: Row, *subpath: str) -> list[dict[str, str]]:
     """Return the `links` list of a stack in Heat's format."""
-    return [{"href": url(call, row, *more), "rel": "self"}]
+    return [{"href": url(call, row, *subpath), "rel": "self"}]
 
 
 def masked(row: Row, value: Any) -> Any:
@@ -119,11 +119,11 @@ def output_description(declared: Output) -> str:
     return declared.description or "No description given"
 
 
-def output(design: ResolvedTemplate, name: str, outputs: stacks.Outputs) -> dict[str, Any]:
+def output(resolved: ResolvedTemplate, name: str, outputs: stacks.Outputs) -> dict[str, Any]:
     """Return one stack output with its value and any evaluation error."""
     document = {
         "output_key": name,
-        "description": output_description(design.template.outputs[name]),
+        "description": output_description(resolved.template.outputs[name]),
         "output_value": outputs.values.get(name),
     }
     error = outputs.failures.get(name)
@@ -131,25 +131,25 @@ def output(design: ResolvedTemplate, name: str, outputs: stacks.Outputs) -> dict
 
 
 def render_stack(
-    call: ApiRequest, row: Row, design: ResolvedTemplate | None, outputs: stacks.Outputs
+    call: ApiRequest, row: Row, resolved: ResolvedTemplate | None, outputs: stacks.Outputs
 ) -> dict[str, Any]:
     """Return a stack's details, including its parameters and outputs."""
     parameters = dict(stacks.pseudo_parameters(row))
     output_documents = []
-    if design is not None:
-        hidden = hidden_in(design)
+    if resolved is not None:
+        hidden = hidden_in(resolved)
         values = {
-            name: HIDDEN if name in hidden else value for name, value in design.parameters.items()
+            name: HIDDEN if name in hidden else value for name, value in resolved.parameters.items()
         }
         texts = {name: text_of(value) for name, value in values.items()}
         for name, text in texts.items():
-            is_json = design.template.parameters[name]["type"] == "json" and name not in hidden
+            is_json = resolved.template.parameters[name]["type"] == "json" and name not in hidden
             # Secrets are matched in the plain text form, before JSON encoding.
             if is_json and masked(row, text) == text:
                 texts[name] = json.dumps(values[name])
         parameters |= masked(row, texts)
-        output_documents = [output(design, name, outputs) for name in design.template.outputs]
-    description = "" if design is None else design.template.description
+        output_documents = [output(resolved, name, outputs) for name in resolved.template.outputs]
+    description = "" if resolved is None else resolved.template.description
     return {
         **render_summary(call, {**row, "summary": {"description": description}}),
         "parameters": parameters,
@@ -162,9 +162,9 @@ def render_stack(
     }
 
 
-def hidden_in(design: ResolvedTemplate) -> set[str]:
+def hidden_in(resolved: ResolvedTemplate) -> set[str]:
     """Return the names of the hidden parameters."""
-    return {name for name, schema in design.template.parameters.items() if schema.get("hidden")}
+    return {name for name, schema in resolved.template.parameters.items() if schema.get("hidden")}
 
 
 def text_of(value: Any) -> str:
@@ -174,7 +174,7 @@ def text_of(value: Any) -> str:
     return value if isinstance(value, str) else str(value)
 
 
-def resource(call: ApiRequest, owner: Row, row: Row, *, detail: bool = False) -> dict[str, Any]:
+def resource(call: ApiRequest, stack: Row, row: Row, *, detail: bool = False) -> dict[str, Any]:
     """Return the API representation of a stack resource."""
     document = {
         "resource_name": row["name"],
@@ -187,26 +187,26 @@ def resource(call: ApiRequest, owner: Row, row: Row, *, detail: bool = False) ->
         "updated_time": time_text(row["updated_us"]),
         "required_by": [],
         "links": [
-            {"href": url(call, owner, "resources", quote(row["name"], safe="")), "rel": "self"},
-            {"href": url(call, owner), "rel": "stack"},
+            {"href": url(call, stack, "resources", quote(row["name"], safe="")), "rel": "self"},
+            {"href": url(call, stack), "rel": "stack"},
         ],
     }
     if row["physical_id"] and isinstance(
         resource_type_of(row["resolved_type"], row["name"]), Nested
     ):
-        inner = {
-            **owner,
-            "name": physical_resource_name(owner["name"], row),
+        nested = {
+            **stack,
+            "name": physical_resource_name(stack["name"], row),
             "id": row["physical_id"],
         }
-        document["links"].append({"href": url(call, inner), "rel": "nested"})
+        document["links"].append({"href": url(call, nested), "rel": "nested"})
     if detail:
         document |= {"attributes": row["attributes"], "description": ""}
     return document
 
 
-def event(call: ApiRequest, owner: Row, row: Row, *more: dict[str, str]) -> dict[str, Any]:
-    """Return the API representation of an event. `more` holds additional links."""
+def event(call: ApiRequest, stack: Row, row: Row, *extra_links: dict[str, str]) -> dict[str, Any]:
+    """Return the API representation of an event. `extra_links` holds additional links."""
     name = quote(row["resource_name"], safe="")
     return {
         "id": row["id"],
@@ -217,10 +217,10 @@ def event(call: ApiRequest, owner: Row, row: Row, *more: dict[str, str]) -> dict
         "resource_status_reason": row["reason"],
         "event_time": time_text(row["created_us"]),
         "links": [
-            {"href": url(call, owner, "resources", name, "events", row["id"]), "rel": "self"},
-            {"href": url(call, owner, "resources", name), "rel": "resource"},
-            {"href": url(call, owner), "rel": "stack"},
-            *more,
+            {"href": url(call, stack, "resources", name, "events", row["id"]), "rel": "self"},
+            {"href": url(call, stack, "resources", name), "rel": "resource"},
+            {"href": url(call, stack), "rel": "stack"},
+            *extra_links,
         ],
     }
 

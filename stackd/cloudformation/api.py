@@ -190,10 +190,10 @@ class CloudFormation:
     async def create(self, call: ApiRequest, params: Params) -> Params:
         """Handle CreateStack."""
         body = request_body(params, None)
-        stays = is_true(params.get("DisableRollback"))
+        disable_rollback = is_true(params.get("DisableRollback"))
         if "OnFailure" in params:
-            stays = disables_rollback(params["OnFailure"])
-        body |= {"stack_name": params.get("StackName"), "disable_rollback": stays}
+            disable_rollback = disables_rollback(params["OnFailure"])
+        body |= {"stack_name": params.get("StackName"), "disable_rollback": disable_rollback}
         if params.get("TimeoutInMinutes"):
             body["timeout_mins"] = as_integer(params["TimeoutInMinutes"], "TimeoutInMinutes")
         response = await call_orchestration(self._service, call, "POST", "stacks", body)
@@ -243,7 +243,7 @@ class CloudFormation:
         table = stacks.TABLE
         async with self._database.read() as db:
             if params.get("StackName"):
-                names = [(await find_stack(db, call, params["StackName"]))["id"]]
+                stack_ids = [(await find_stack(db, call, params["StackName"]))["id"]]
             else:
                 conditions = (
                     table.c.project_id == call.identity.project_id,
@@ -251,9 +251,9 @@ class CloudFormation:
                 )
                 statement = sa.select(table.c.id).where(*conditions, table.c.owner_id.is_(None))
                 statement = statement.order_by(table.c.created_us.desc(), table.c.id)
-                names = [row["id"] for row in await rows.fetch_all(db, statement)]
+                stack_ids = [row["id"] for row in await rows.fetch_all(db, statement)]
         # Describe the stacks one at a time, because they can be large.
-        descriptions = [await self._describe_by_id(call, stack_id) for stack_id in names]
+        descriptions = [await self._describe_by_id(call, stack_id) for stack_id in stack_ids]
         return {"Stacks": [description for description in descriptions if description is not None]}
 
     async def _describe_by_id(self, call: ApiRequest, stack_id: str) -> Params | None:
@@ -295,33 +295,33 @@ class CloudFormation:
         """Handle DescribeStackEvents, returning the newest event first."""
         table = stacks.EVENTS
         async with self._database.read() as db:
-            owner = await find_stack(db, call, params.get("StackName"))
-            statement = sa.select(table).where(table.c.stack_id == owner["id"])
+            stack = await find_stack(db, call, params.get("StackName"))
+            statement = sa.select(table).where(table.c.stack_id == stack["id"])
             event_rows = await rows.fetch_all(db, statement.order_by(table.c.number.desc()))
-        return {"StackEvents": [view.event(owner, row, self._region) for row in event_rows]}
+        return {"StackEvents": [view.event(stack, row, self._region) for row in event_rows]}
 
     # -- Resources --------------------------------------------------------------------------------
 
     async def _resources(self, call: ApiRequest, name: Any) -> tuple[Row, list[Row]]:
         async with self._database.read() as db:
-            owner = await find_stack(db, call, name)
-            resource_rows = await stacks.resources_of(db, owner["id"])
-            if await hidden_parameters.must_withhold(db, call, owner):
+            stack = await find_stack(db, call, name)
+            resource_rows = await stacks.resources_of(db, stack["id"])
+            if await hidden_parameters.must_withhold(db, call, stack):
                 resource_rows = [
                     {**row, "metadata": hidden_parameters.mask_values(row["metadata"])}
                     for row in resource_rows
                 ]
-        return owner, [row for row in resource_rows if not row["replaced"]]
+        return stack, [row for row in resource_rows if not row["replaced"]]
 
     async def resources(self, call: ApiRequest, params: Params) -> Params:
         """Handle DescribeStackResources, by stack name or by physical resource ID."""
         name = params.get("StackName")
         if physical_id := params.get("PhysicalResourceId"):
             name = await self._owner_of(call, physical_id)
-        owner, resource_rows = await self._resources(call, name)
+        stack, resource_rows = await self._resources(call, name)
         logical_id = params.get("LogicalResourceId")
         matches = [row for row in resource_rows if logical_id in {None, row["name"]}]
-        return {"StackResources": [view.resource(owner, row, self._region) for row in matches]}
+        return {"StackResources": [view.resource(stack, row, self._region) for row in matches]}
 
     async def _owner_of(self, call: ApiRequest, physical_id: str) -> str:
         """Return the ID of the project's stack that owns a physical resource.
@@ -329,33 +329,33 @@ class CloudFormation:
         Raises:
             QueryFault: No such stack exists.
         """
-        resource_columns, homes = stacks.RESOURCES.c, stacks.TABLE.c
+        resource_columns, stack_columns = stacks.RESOURCES.c, stacks.TABLE.c
         conditions = (
             resource_columns.physical_id == physical_id,
-            homes.project_id == call.identity.project_id,
+            stack_columns.project_id == call.identity.project_id,
         )
-        statement = sa.select(homes.id).join_from(
-            stacks.RESOURCES, stacks.TABLE, homes.id == resource_columns.stack_id
+        statement = sa.select(stack_columns.id).join_from(
+            stacks.RESOURCES, stacks.TABLE, stack_columns.id == resource_columns.stack_id
         )
         async with self._database.read() as db:
-            row = await rows.fetch_one(db, statement.where(*conditions, homes.deleted_us == 0))
+            row = await rows.fetch_one(db, statement.where(*conditions, stack_columns.deleted_us == 0))
         if row is None:
             raise invalid(f"Stack for {physical_id[:200]} does not exist")
         return str(row["id"])
 
     async def resource(self, call: ApiRequest, params: Params) -> Params:
         """Handle DescribeStackResource."""
-        owner, resource_rows = await self._resources(call, params.get("StackName"))
+        stack, resource_rows = await self._resources(call, params.get("StackName"))
         name = str(params.get("LogicalResourceId"))
         for row in resource_rows:
             if row["name"] == name:
-                return {"StackResourceDetail": view.resource(owner, row, self._region, detail=True)}
-        raise invalid(f"Resource {name[:200]} does not exist for stack {owner['name']}")
+                return {"StackResourceDetail": view.resource(stack, row, self._region, detail=True)}
+        raise invalid(f"Resource {name[:200]} does not exist for stack {stack['name']}")
 
     async def list_resources(self, call: ApiRequest, params: Params) -> Params:
         """Handle ListStackResources."""
-        owner, resource_rows = await self._resources(call, params.get("StackName"))
-        summaries = [view.resource(owner, row, self._region, detail=True) for row in resource_rows]
+        stack, resource_rows = await self._resources(call, params.get("StackName"))
+        summaries = [view.resource(stack, row, self._region, detail=True) for row in resource_rows]
         for summary in summaries:
             for name in ("StackName", "StackId", "Metadata"):
                 del summary[name]
@@ -419,11 +419,11 @@ class CloudFormation:
     async def validate(self, call: ApiRequest, params: Params) -> Params:
         """Handle ValidateTemplate."""
         template = request_body(params, None)["template"]
-        judged = await call_orchestration(
+        validation = await call_orchestration(
             self._service, call, "POST", "validate", {"template": template}
         )
         # The response has no field for warnings, so they become errors.
-        if warnings := judged.get("Warnings"):
+        if warnings := validation.get("Warnings"):
             raise invalid(warnings[0])
         raw = await self._service.offload(load_document, str(template))
         parsed_template = await self._service.offload(parse_template, raw)
@@ -439,18 +439,18 @@ class CloudFormation:
         del params
         async with self._database.read() as db:
             export_rows = await exports.of_project(db, call.identity.project_id)
-            names = {export_row["stack_id"] for export_row in export_rows}
-            statement = view.SELECT_SUMMARY.where(stacks.TABLE.c.id.in_(names))
-            owners = {row["id"]: row for row in await rows.fetch_all(db, statement)}
+            stack_ids = {export_row["stack_id"] for export_row in export_rows}
+            statement = view.SELECT_SUMMARY.where(stacks.TABLE.c.id.in_(stack_ids))
+            stacks_by_id = {row["id"]: row for row in await rows.fetch_all(db, statement)}
         return {
             "Exports": [
                 {
-                    "ExportingStackId": view.arn_of(owners[export_row["stack_id"]], self._region),
+                    "ExportingStackId": view.arn_of(stacks_by_id[export_row["stack_id"]], self._region),
                     "Name": export_row["name"],
                     "Value": text_of(export_row["value"]),
                 }
                 for export_row in export_rows
-                if export_row["stack_id"] in owners
+                if export_row["stack_id"] in stacks_by_id
             ]
         }
 
@@ -458,22 +458,22 @@ class CloudFormation:
         """Handle ListImports."""
         name = str(params.get("ExportName"))
         async with self._database.read() as db:
-            users = await exports.importers(db, call.identity.project_id, [name])
-        if not users[name]:
+            importers = await exports.importers(db, call.identity.project_id, [name])
+        if not importers[name]:
             raise invalid(f"Export '{name[:255]}' is not imported by any stack.")
-        return {"Imports": users[name]}
+        return {"Imports": importers[name]}
 
 
 def _describe_stack(row: Row, resource_rows: Sequence[Row], region: str) -> Params:
     """Return a stack's description, including its outputs."""
-    design = resolve_or_none(row)
-    if design is None or row["deleted_us"]:
-        return view.stack(row, region, design, {}, {})
-    design.add_resource_data(resource_rows)
-    outputs = {name: design.output(name) for name in design.template.outputs}
+    resolved = resolve_or_none(row)
+    if resolved is None or row["deleted_us"]:
+        return view.stack(row, region, resolved, {}, {})
+    resolved.add_resource_data(resource_rows)
+    outputs = {name: resolved.output(name) for name in resolved.template.outputs}
     exported = {
-        name: str(design.value(output.export, name))
-        for name, output in design.template.outputs.items()
+        name: str(resolved.value(output.export, name))
+        for name, output in resolved.template.outputs.items()
         if output.export is not None
     }
-    return view.stack(row, region, design, outputs, exported)
+    return view.stack(row, region, resolved, outputs, exported)

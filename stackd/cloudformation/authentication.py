@@ -32,8 +32,8 @@ def signature_authenticator(env: Env, by_token: Authenticate, signer_of: SignerO
             if identity is not None:
                 await _read(request)
             return identity
-        access = authorization.partition("Credential=")[2].partition("/")[0]
-        signer = await signer_of(access) if access else None
+        access_key = authorization.partition("Credential=")[2].partition("/")[0]
+        signer = await signer_of(access_key) if access_key else None
         if signer is None:
             text = "The security token included in the request is invalid."
             raise QueryFault("InvalidClientTokenId", text, 403)
@@ -41,8 +41,8 @@ def signature_authenticator(env: Env, by_token: Authenticate, signer_of: SignerO
         body_hash = await _read(request)
         fields = (part.strip().partition("=") for part in authorization.split(","))
         signature = next((value for name, _, value in fields if name == "Signature"), "")
-        described = SignedRequest(
-            access,
+        signed_request = SignedRequest(
+            access_key,
             signature,
             request.header("host") or "",
             request.method,
@@ -55,7 +55,7 @@ def signature_authenticator(env: Env, by_token: Authenticate, signer_of: SignerO
             body_hash,
         )
         try:
-            ec2_signature.verify(described, secret, env.wall_us() // 1_000_000)
+            ec2_signature.verify(signed_request, secret, env.wall_us() // 1_000_000)
         except Refused as error:
             raise QueryFault("SignatureDoesNotMatch", error.message, 403) from None
         return identity

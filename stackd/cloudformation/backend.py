@@ -27,8 +27,8 @@ async def call_orchestration(
     if status < 400:
         return response
     error = (response or {}).get("error", {})
-    message, kind = str(error.get("message", "")), error.get("type")
-    if kind == "StackExists":
+    message, error_type = str(error.get("message", "")), error.get("type")
+    if error_type == "StackExists":
         raise QueryFault("AlreadyExistsException", f"Stack [{body['stack_name']}] already exists")
     if status in {401, 403}:
         raise QueryFault("AccessDenied", message, 403)
@@ -48,9 +48,9 @@ async def find_stack(db: Connection, call: ApiRequest, name: Any) -> Row:
     if not isinstance(name, str) or not name:
         raise invalid("StackName is missing")
     table, stack_id = stacks.TABLE, id_in(name)
-    alive = sa.and_(table.c.name == name, table.c.deleted_us == 0)
+    by_name = sa.and_(table.c.name == name, table.c.deleted_us == 0)
     statement = sa.select(table).where(
-        table.c.project_id == call.identity.project_id, sa.or_(alive, table.c.id == stack_id)
+        table.c.project_id == call.identity.project_id, sa.or_(by_name, table.c.id == stack_id)
     )
     row = await rows.fetch_one(
         db, statement.order_by(table.c.id != stack_id)

@@ -42,24 +42,24 @@ class ChangeSetActions:
 
     async def create_change_set(self, call: ApiRequest, params: Params) -> Params:
         """Handle CreateChangeSet, which previews an update or a new stack."""
-        name, kind = str(params.get("ChangeSetName")), params.get("ChangeSetType") or "UPDATE"
+        name, change_set_type = str(params.get("ChangeSetName")), params.get("ChangeSetType") or "UPDATE"
         if SET_NAME.fullmatch(name) is None:
             raise invalid(
                 "ChangeSetName must start with a letter and contain only letters, digits and "
                 "hyphens"
             )
-        if kind not in {"CREATE", "UPDATE"}:
-            raise invalid(f"ChangeSetType {str(kind)[:40]} is not supported")
+        if change_set_type not in {"CREATE", "UPDATE"}:
+            raise invalid(f"ChangeSetType {str(change_set_type)[:40]} is not supported")
         if is_true(params.get("IncludeNestedStacks")):
             raise invalid("IncludeNestedStacks is not supported")
-        row = await self._target_stack(call, params, is_new=kind == "CREATE")
+        row = await self._target_stack(call, params, is_new=change_set_type == "CREATE")
         body = request_body(params, row and reusable_stack(call, row))
         if "OnStackFailure" in params:
             body["disable_rollback"] = disables_rollback(params["OnStackFailure"])
-        elif kind == "CREATE":
+        elif change_set_type == "CREATE":
             body["disable_rollback"] = False
-        parts = [body["admins"]] if "admins" in body else []
-        body["admins"] = contributing_admins(call.identity, call.identity.project_id, *parts)
+        contributors = [body["admins"]] if "admins" in body else []
+        body["admins"] = contributing_admins(call.identity, call.identity.project_id, *contributors)
         body["hiders"] = contributing_admins(call.identity, call.identity.project_id)
         definition = await self._service.offload(build_definition, body)
         if row is None:
@@ -83,13 +83,13 @@ class ChangeSetActions:
             )
             if not changes and not await self._service.offload(changes_nothing, row, body):
                 changes = [{"Type": "Resource"}]  # Only the outputs change.
-        about = {"kind": kind, "description": str(params.get("Description") or "")}
+        columns = {"kind": change_set_type, "description": str(params.get("Description") or "")}
         async with self._database.write() as db:
             if row is None:
                 row = self._review_stack_row(call, params["StackName"], body, definition)
                 await stacks.insert(db, self._service, row)
             change_set_row = await change_sets.insert(
-                db, self._service, row, name, body, changes, **about
+                db, self._service, row, name, body, changes, **columns
             )
         arn = change_set_arn(name, change_set_row["id"], row["project_id"], self._region)
         return {"Id": arn, "StackId": view.arn_of(row, self._region)}
@@ -138,10 +138,10 @@ class ChangeSetActions:
         """Return the requested change set and its stack. Raises QueryFault if not found."""
         name = str(params.get("ChangeSetName"))
         async with self._database.read() as db:
-            owner = None
+            stack = None
             if params.get("StackName"):
-                owner = await find_stack(db, call, params["StackName"])
-            row = await change_sets.get(db, name, None if owner is None else owner["id"])
+                stack = await find_stack(db, call, params["StackName"])
+            row = await change_sets.get(db, name, None if stack is None else stack["id"])
             try:
                 return row, await find_stack(db, call, row["stack_id"])
             except QueryFault:  # The change set belongs to another project.
@@ -150,25 +150,25 @@ class ChangeSetActions:
 
     async def describe_change_set(self, call: ApiRequest, params: Params) -> Params:
         """Handle DescribeChangeSet."""
-        row, owner = await self._change_set(call, params)
+        row, stack = await self._change_set(call, params)
         definition = msgspec.to_builtins(
             await self._service.offload(build_definition, row["request"])
         )
-        updated_row = {**owner, "definition": {**owner["definition"], **definition, "imports": {}}}
-        design = await self._service.offload(resolve_or_none, updated_row)
+        updated_row = {**stack, "definition": {**stack["definition"], **definition, "imports": {}}}
+        resolved = await self._service.offload(resolve_or_none, updated_row)
         return {
-            **view.change_set(owner, row, self._region),
-            "Parameters": [] if design is None else view.parameters(design),
-            "Tags": view.tags_of({"tags": row["request"].get("tags", owner["tags"])}),
+            **view.change_set(stack, row, self._region),
+            "Parameters": [] if resolved is None else view.parameters(resolved),
+            "Tags": view.tags_of({"tags": row["request"].get("tags", stack["tags"])}),
             "Changes": [change for change in row["changes"] if "ResourceChange" in change],
         }
 
     async def list_change_sets(self, call: ApiRequest, params: Params) -> Params:
         """Handle ListChangeSets."""
         async with self._database.read() as db:
-            owner = await find_stack(db, call, params.get("StackName"))
-            change_set_rows = await change_sets.of_stack(db, owner["id"])
-        return {"Summaries": [view.change_set(owner, row, self._region) for row in change_set_rows]}
+            stack = await find_stack(db, call, params.get("StackName"))
+            change_set_rows = await change_sets.of_stack(db, stack["id"])
+        return {"Summaries": [view.change_set(stack, row, self._region) for row in change_set_rows]}
 
     async def delete_change_set(self, call: ApiRequest, params: Params) -> Params:
         """Handle DeleteChangeSet."""
@@ -180,26 +180,26 @@ class ChangeSetActions:
 
     async def execute_change_set(self, call: ApiRequest, params: Params) -> Params:
         """Handle ExecuteChangeSet, if the stack has not changed since the preview."""
-        row, owner = await self._change_set(call, params)
-        arn = change_set_arn(row["name"], row["id"], owner["project_id"], self._region)
-        if row["execution"] != change_sets.AVAILABLE or row["revision"] != owner["revision"]:
-            status = row["status"] if row["revision"] == owner["revision"] else "OBSOLETE"
+        row, stack = await self._change_set(call, params)
+        arn = change_set_arn(row["name"], row["id"], stack["project_id"], self._region)
+        if row["execution"] != change_sets.AVAILABLE or row["revision"] != stack["revision"]:
+            status = row["status"] if row["revision"] == stack["revision"] else "OBSOLETE"
             text = f"ChangeSet [{arn}] cannot be executed in its current status of [{status}]"
             raise QueryFault("InvalidChangeSetStatus", text)
         body = dict(row["request"])
         if "DisableRollback" in params:
             body["disable_rollback"] = is_true(params["DisableRollback"])
-        await update_stack(self._service, call, owner, body)
+        await update_stack(self._service, call, stack, body)
         async with self._database.write() as db:
-            await change_sets.delete_for_stack(db, owner["id"])
+            await change_sets.delete_for_stack(db, stack["id"])
         return {}
 
 
 def _first_changes(project_id: str, name: str, definition: StackDefinition) -> list[dict[str, Any]]:
     """Return the change list for a new stack, in which every resource is added."""
-    design = ResolvedTemplate(
+    resolved = ResolvedTemplate(
         definition,
         stacks.pseudo_parameters({"id": "", "name": name, "project_id": project_id}),
         evaluate=Expressions(),
     )
-    return view.changes(preview.changes(design, []))
+    return view.changes(preview.changes(resolved, []))

@@ -42,7 +42,7 @@ async def insert(
     name: str,
     request: Row,
     changes: Any,
-    **about: Any,
+    **columns: Any,
 ) -> Row:
     """Insert a change set, replacing a failed one of the same name.
 
@@ -77,7 +77,7 @@ async def insert(
         "size_bytes": size_bytes,
         "revision": stack["revision"],
         "created_us": service.now_us(),
-        **about,
+        **columns,
     }
     await rows.insert(db, TABLE, row)
     return row

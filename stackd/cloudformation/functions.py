@@ -98,10 +98,10 @@ def substitute(resolver: Resolver, raw: Any, location: str) -> Any:
         raw, variables = raw[0], resolver.value(raw[1], location)
     if not isinstance(raw, str) or not isinstance(variables, dict):
         raise TemplateFault("expected a string, or a string and a map of variables", location)
-    pieces, at = [], 0
+    pieces, position = [], 0
     for match in VARIABLE.finditer(raw):
-        pieces.append(raw[at : match.start()])
-        at, name = match.end(), match[2].strip()
+        pieces.append(raw[position : match.start()])
+        position, name = match.end(), match[2].strip()
         if match[1]:
             pieces.append(f"${{{match[2]}}}")
             continue
@@ -113,7 +113,7 @@ def substitute(resolver: Resolver, raw: Any, location: str) -> Any:
             return UNKNOWN
         pieces.append("" if value is OMITTED else text_of(value, location))
         resolver.count(len(pieces[-1]), location)
-    return "".join([*pieces, raw[at:]])
+    return "".join([*pieces, raw[position:]])
 
 
 def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = False) -> Any:
@@ -126,8 +126,8 @@ def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = Fals
     """
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("expected an index and a list", location)
-    which, collection = resolver.value(raw[0], location), resolver.value(raw[1], location)
-    if UNKNOWN in (which, collection):
+    selector, collection = resolver.value(raw[0], location), resolver.value(raw[1], location)
+    if UNKNOWN in (selector, collection):
         return UNKNOWN
     try:
         if collection and isinstance(collection, str):
@@ -137,15 +137,15 @@ def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = Fals
         if collection in (None, ""):
             return ""
         if isinstance(collection, dict):
-            return collection.get(str(which), "")
-        if isinstance(collection, list) and isinstance(which, int | float | str):
-            if (-len(collection) if is_heats else 0) <= int(which) < len(collection):
-                return collection[int(which)]
+            return collection.get(str(selector), "")
+        if isinstance(collection, list) and isinstance(selector, int | float | str):
+            if (-len(collection) if is_heats else 0) <= int(selector) < len(collection):
+                return collection[int(selector)]
             if is_heats:
                 return ""
     except (ValueError, msgspec.DecodeError):
         pass
-    raise TemplateFault(f"there is no value at {which!r:.40}", location)
+    raise TemplateFault(f"there is no value at {selector!r:.40}", location)
 
 
 def heat_select(resolver: Resolver, raw: Any, location: str) -> Any:
@@ -286,9 +286,9 @@ def equals(resolver: Resolver, raw: Any, location: str) -> Any:
     return first == other or text_of(first, location) == text_of(other, location)
 
 
-def _conditions(raw: Any, location: str, most: int = 10) -> list[Any]:
-    if not isinstance(raw, list) or not 1 <= len(raw) <= most:
-        raise TemplateFault(f"expected a list of 1 to {most} conditions", location)
+def _conditions(raw: Any, location: str, maximum: int = 10) -> list[Any]:
+    if not isinstance(raw, list) or not 1 <= len(raw) <= maximum:
+        raise TemplateFault(f"expected a list of 1 to {maximum} conditions", location)
     return raw
 
 

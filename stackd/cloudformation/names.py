@@ -23,10 +23,10 @@ def id_in(name: str) -> str:
     return name.rpartition("/")[2] if name.startswith("arn:") else name
 
 
-def aws_pseudo_parameters(facts: Mapping[str, Any], region: str) -> dict[str, Any]:
+def aws_pseudo_parameters(pseudo_parameters: Mapping[str, Any], region: str) -> dict[str, Any]:
     """Return the `AWS::` pseudo parameters. The account ID is the project ID."""
-    name, stack_id = str(facts["OS::stack_name"]), str(facts.get("OS::stack_id", ""))
-    project_id = str(facts.get("OS::project_id", ""))
+    name, stack_id = str(pseudo_parameters["OS::stack_name"]), str(pseudo_parameters.get("OS::stack_id", ""))
+    project_id = str(pseudo_parameters.get("OS::project_id", ""))
     return {
         "AWS::AccountId": project_id,
         "AWS::NotificationARNs": [],

@@ -21,32 +21,32 @@ STRING_LISTS = {"Capabilities", "StackStatusFilter"}
 Params = dict[str, Any]
 
 
-def request_body(params: Params, former: Row | None) -> Row:
+def request_body(params: Params, stack: Row | None) -> Row:
     """Convert CloudFormation parameters to an Orchestration API request body.
 
     Raises:
         QueryFault: No template was specified.
     """
-    previous = former["definition"] if former is not None else None
+    previous = stack["definition"] if stack is not None else None
     template: Any = params.get("TemplateBody")
     if is_true(params.get("UsePreviousTemplate")) and previous is not None:
         template = previous["template"]
     if not template:
         raise invalid("Either Template URL or Template Body must be specified.")
-    before = previous["environment"]["parameters"] if previous is not None else {}
+    previous_values = previous["environment"]["parameters"] if previous is not None else {}
     parameters = {}
-    keeps = is_true(params.get("UsePreviousTemplate"))
+    reuses_previous = is_true(params.get("UsePreviousTemplate"))
     for parameter in params.get("Parameters") or ():
-        keeps |= is_true(parameter.get("UsePreviousValue"))
+        reuses_previous |= is_true(parameter.get("UsePreviousValue"))
         name = parameter["ParameterKey"]
         if not is_true(parameter.get("UsePreviousValue")):
             parameters[name] = parameter.get("ParameterValue", "")
-        elif name in before:
-            parameters[name] = before[name]
+        elif name in previous_values:
+            parameters[name] = previous_values[name]
     body = {"template": template, "parameters": parameters}
     if params.get("TemplateURL"):
         body["admins"] = ()  # Any project member could have written that object.
-    elif previous is not None and keeps:
+    elif previous is not None and reuses_previous:
         body["admins"] = previous.get("admins", ())
     if params.get("Tags"):
         body["tags"] = [f"{tag['Key']}={tag.get('Value', '')}" for tag in params["Tags"]]

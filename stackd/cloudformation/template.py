@@ -132,10 +132,10 @@ def _constraints(raw: Mapping[str, Any], location: str) -> list[dict[str, Any]]:
     if "AllowedPattern" in raw:
         constraints.append({"allowed_pattern": raw["AllowedPattern"]})
     for kind, suffix in (("length", "Length"), ("range", "Value")):
-        ends = {"min": raw.get(f"Min{suffix}"), "max": raw.get(f"Max{suffix}")}
-        span = {name: _number(end, location) for name, end in ends.items() if end is not None}
-        if span:
-            constraints.append({kind: span})
+        raw_bounds = {"min": raw.get(f"Min{suffix}"), "max": raw.get(f"Max{suffix}")}
+        bounds = {name: _number(end, location) for name, end in raw_bounds.items() if end is not None}
+        if bounds:
+            constraints.append({kind: bounds})
     description = raw.get("ConstraintDescription")
     return [
         {**constraint, "description": description} if description else constraint
@@ -159,8 +159,8 @@ def _definition(name: str, value: Any, version: str) -> Definition:
     location = f"Resources.{name}"
     raw = section(value, location)
     # Heat's naming rule applies to `OS::` types.
-    is_ours = str(raw.get("Type")).startswith("OS::")
-    if version == VERSIONS[AMAZON] and not is_ours and NAME.fullmatch(name) is None:
+    is_heat_type = str(raw.get("Type")).startswith("OS::")
+    if version == VERSIONS[AMAZON] and not is_heat_type and NAME.fullmatch(name) is None:
         raise TemplateFault(f"Resource name {name[:80]} is non alphanumeric.", location)
     if "/" in name or not name:
         raise TemplateFault("a resource name must not be empty or contain a slash", location)
@@ -172,16 +172,16 @@ def _definition(name: str, value: Any, version: str) -> Definition:
         if part not in RESOURCE_KEYS | UNSUPPORTED_RESOURCE_KEYS:
             text = f'"{part}" is not a valid resource key{did_you_mean(str(part), RESOURCE_KEYS)}'
             raise TemplateFault(text, location, kind="InvalidTemplateSection")
-    needs = raw.get("DependsOn") or []
-    needs = [needs] if isinstance(needs, str) else needs
-    if not isinstance(needs, list) or not all(isinstance(need, str) for need in needs):
+    depends_on = raw.get("DependsOn") or []
+    depends_on = [depends_on] if isinstance(depends_on, str) else depends_on
+    if not isinstance(depends_on, list) or not all(isinstance(dependency, str) for dependency in depends_on):
         raise TemplateFault("expected a name or a list of names", f"{location}.DependsOn")
     return Definition(
         name,
         raw["Type"],
         section(raw.get("Properties"), f"{location}.Properties"),
         section(raw.get("Metadata"), f"{location}.Metadata"),
-        tuple(needs),
+        tuple(depends_on),
         _policy(raw, location),
         raw.get("Condition"),
         section(raw.get("UpdatePolicy"), f"{location}.UpdatePolicy"),
@@ -195,8 +195,8 @@ def _policy(raw: Mapping[str, Any], location: str) -> str:
         TemplateFault: A policy is unsupported, or the two policies differ.
     """
     deletion_policy = str(raw.get("DeletionPolicy") or "Delete")
-    other = str(raw.get("UpdateReplacePolicy") or deletion_policy)
-    for policy in (deletion_policy, other):
+    replace_policy = str(raw.get("UpdateReplacePolicy") or deletion_policy)
+    for policy in (deletion_policy, replace_policy):
         if policy not in POLICIES.values():
             is_aws_policy = policy == "RetainExceptOnCreate"
             text = (
@@ -207,7 +207,7 @@ def _policy(raw: Mapping[str, Any], location: str) -> str:
             raise TemplateFault(
                 text, location, kind="NotSupported" if is_aws_policy else "ValidationError"
             )
-    if other != deletion_policy:
+    if replace_policy != deletion_policy:
         text = "an UpdateReplacePolicy that differs from the DeletionPolicy is not supported"
         raise TemplateFault(text, location, kind="NotSupported")
     return deletion_policy

@@ -77,7 +77,7 @@ def summary(row: Row, region: str) -> dict[str, Any]:
 def stack(
     row: Row,
     region: str,
-    design: ResolvedTemplate | None,
+    resolved: ResolvedTemplate | None,
     output_values: Mapping[str, Any],
     exported: Mapping[str, str],
 ) -> dict[str, Any]:
@@ -93,7 +93,7 @@ def stack(
         "TimeoutInMinutes": row["timeout_min"],
         "Tags": tags_of(row),
     }
-    if design is None:
+    if resolved is None:
         return document
     outputs = [
         {
@@ -102,31 +102,31 @@ def stack(
             "Description": output.description or None,
             "ExportName": exported.get(name),
         }
-        for name, output in design.template.outputs.items()
+        for name, output in resolved.template.outputs.items()
         if output_values.get(name) is not None
     ]
-    return document | {"Parameters": view.masked(row, parameters(design)), "Outputs": outputs}
+    return document | {"Parameters": view.masked(row, parameters(resolved)), "Outputs": outputs}
 
 
-def parameters(design: ResolvedTemplate) -> list[dict[str, str]]:
+def parameters(resolved: ResolvedTemplate) -> list[dict[str, str]]:
     """Return a stack's parameter values, with hidden ones masked."""
-    hidden = view.hidden_in(design)
+    hidden = view.hidden_in(resolved)
     return [
         {"ParameterKey": name, "ParameterValue": HIDDEN if name in hidden else view.text_of(value)}
-        for name, value in design.parameters.items()
+        for name, value in resolved.parameters.items()
     ]
 
 
-def resource(owner: Row, row: Row, region: str, *, detail: bool = False) -> dict[str, Any]:
+def resource(stack_row: Row, row: Row, region: str, *, detail: bool = False) -> dict[str, Any]:
     """Return the CloudFormation representation of a stack resource."""
-    time = "LastUpdatedTimestamp" if detail else "Timestamp"
+    time_field = "LastUpdatedTimestamp" if detail else "Timestamp"
     document = {
-        "StackName": owner["name"],
-        "StackId": arn_of(owner, region),
+        "StackName": stack_row["name"],
+        "StackId": arn_of(stack_row, region),
         "LogicalResourceId": row["name"],
         "PhysicalResourceId": row["physical_id"],
         "ResourceType": row["type"],
-        time: time_text(row["updated_us"]),
+        time_field: time_text(row["updated_us"]),
         "ResourceStatus": f"{row['action']}_{row['status']}",
         "ResourceStatusReason": row["reason"],
         "DriftInformation": {"StackResourceDriftStatus": "NOT_CHECKED"},
@@ -136,19 +136,19 @@ def resource(owner: Row, row: Row, region: str, *, detail: bool = False) -> dict
     )
 
 
-def event(owner: Row, row: Row, region: str) -> dict[str, Any]:
+def event(stack_row: Row, row: Row, region: str) -> dict[str, Any]:
     """Return the CloudFormation representation of a stack event."""
-    is_own = row["physical_id"] == owner["id"]
+    is_stack_event = row["physical_id"] == stack_row["id"]
     return {
         "EventId": row["id"],
-        "StackId": arn_of(owner, region),
-        "StackName": owner["name"],
+        "StackId": arn_of(stack_row, region),
+        "StackName": stack_row["name"],
         "LogicalResourceId": row["resource_name"],
-        "PhysicalResourceId": arn_of(owner, region) if is_own else row["physical_id"],
-        "ResourceType": STACK_TYPE if is_own else row["resource_type"],
+        "PhysicalResourceId": arn_of(stack_row, region) if is_stack_event else row["physical_id"],
+        "ResourceType": STACK_TYPE if is_stack_event else row["resource_type"],
         "Timestamp": time_text(row["created_us"]),
-        "ResourceStatus": status_of({**owner, **row})
-        if is_own
+        "ResourceStatus": status_of({**stack_row, **row})
+        if is_stack_event
         else f"{row['action']}_{row['status']}",
         "ResourceStatusReason": row["reason"],
     }
@@ -182,8 +182,8 @@ def changes(preview: Mapping[str, Iterable[Mapping[str, Any]]]) -> list[dict[str
     """Convert a `preview.changes` result to CloudFormation's change list."""
     actions = {"added": "Add", "updated": "Modify", "replaced": "Modify", "deleted": "Remove"}
     entries = []
-    for how, action in actions.items():
-        for resource_change in preview[how]:
+    for change_type, action in actions.items():
+        for resource_change in preview[change_type]:
             change: dict[str, Any] = {
                 "Action": action,
                 "LogicalResourceId": resource_change["resource_name"],
@@ -191,10 +191,10 @@ def changes(preview: Mapping[str, Iterable[Mapping[str, Any]]]) -> list[dict[str
                 "ResourceType": resource_change["resource_type"],
             }
             if action == "Modify":
-                change["Replacement"] = "True" if how == "replaced" else "False"
+                change["Replacement"] = "True" if change_type == "replaced" else "False"
                 change["Scope"] = ["Properties"]
                 change["Details"] = _details(
-                    resource_change.get("because") or (), how == "replaced"
+                    resource_change.get("because") or (), change_type == "replaced"
                 )
             entries.append({"Type": "Resource", "ResourceChange": change})
     return entries
@@ -212,13 +212,13 @@ def _details(names: Collection[str], replaced: bool) -> list[dict[str, Any]]:  #
     ]
 
 
-def change_set(owner: Row, row: Row, region: str) -> dict[str, Any]:
+def change_set(stack_row: Row, row: Row, region: str) -> dict[str, Any]:
     """Return the summary of a change set."""
     return {
-        "ChangeSetId": change_set_arn(row["name"], row["id"], owner["project_id"], region),
+        "ChangeSetId": change_set_arn(row["name"], row["id"], stack_row["project_id"], region),
         "ChangeSetName": row["name"],
-        "StackId": arn_of(owner, region),
-        "StackName": owner["name"],
+        "StackId": arn_of(stack_row, region),
+        "StackName": stack_row["name"],
         "Description": row["description"] or None,
         "CreationTime": time_text(row["created_us"]),
         "ExecutionStatus": row["execution"],

@@ -36,11 +36,11 @@ async def importers(
     db: Connection, project_id: str, names: Collection[str]
 ) -> dict[str, list[str]]:
     """Return the names of the stacks that import each of these exports."""
-    alive = (STACKS.c.project_id == project_id, STACKS.c.deleted_us == 0)
+    not_deleted = (STACKS.c.project_id == project_id, STACKS.c.deleted_us == 0)
     importers_by_export: dict[str, list[str]] = {name: [] for name in names}
     if not names:
         return importers_by_export
-    statement = sa.select(STACKS.c.name, STACKS.c.summary).where(*alive).order_by(STACKS.c.name)
+    statement = sa.select(STACKS.c.name, STACKS.c.summary).where(*not_deleted).order_by(STACKS.c.name)
     for row in await rows.fetch_all(db, statement):
         for name in importers_by_export.keys() & set(row["summary"]["imports"]):
             importers_by_export[name].append(row["name"])
@@ -56,9 +56,9 @@ async def check_free(
     """
     export_rows = await rows.filter_by(db, TABLE, stack_id=stack["id"])
     names = {export_row["name"] for export_row in export_rows} - (remaining or {}).keys()
-    for name, users in (await importers(db, stack["project_id"], names)).items():
-        if users:
-            text = f"Export {name} cannot be deleted as it is in use by {', '.join(users)[:500]}"
+    for name, importer_names in (await importers(db, stack["project_id"], names)).items():
+        if importer_names:
+            text = f"Export {name} cannot be deleted as it is in use by {', '.join(importer_names)[:500]}"
             raise StackFault(400, "ValidationError", text)
 
 

@@ -87,9 +87,9 @@ async def end(db: Connection, service: Service, stack: Row, status: str, reason:
 async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None:
     """Delete a snapshot with its images and backups. Raises Refused or Unavailable."""
     for name, artifact in _artifacts(row["data"].get("resources") or {}):
-        task = ResourceContext(service, stack, {"name": name, "data": {}}, {})
+        context = ResourceContext(service, stack, {"name": name, "data": {}}, {})
         with contextlib.suppress(NotFound):
-            await task.request("DELETE", f"{artifact['path']}/{artifact['id']}")
+            await context.request("DELETE", f"{artifact['path']}/{artifact['id']}")
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 

@@ -45,11 +45,11 @@ async def insert(db: Connection, row: Row) -> None:
     await rows.insert(db, TABLE, row)
 
 
-async def check_row_limit(db: Connection, table: sa.Table, most: int, **same: str) -> None:
-    """Raise Fault 403 if `most` rows with these column values already exist."""
-    conditions = [table.c[name] == value for name, value in same.items()]
-    if await rows.count(db, table, *conditions) >= most:
-        text = f"The limit of {most} {table.name.partition('_')[2]}s has been reached: delete some."
+async def check_row_limit(db: Connection, table: sa.Table, limit: int, **filters: str) -> None:
+    """Raise Fault 403 if `limit` rows with these column values already exist."""
+    conditions = [table.c[name] == value for name, value in filters.items()]
+    if await rows.count(db, table, *conditions) >= limit:
+        text = f"The limit of {limit} {table.name.partition('_')[2]}s has been reached: delete some."
         raise StackFault(403, "RequestLimitExceeded", text)
 
 

@@ -38,10 +38,10 @@ def new_row(service: Service, project_id: str, **columns: Any) -> Row:
 async def agent_configs(db: Connection, deployment_rows: Iterable[Row]) -> list[Row]:
     """Return the deployments' configs with input values, in the agent's format."""
     deployment_rows = list(deployment_rows)
-    names = {row["config_id"] for row in deployment_rows}
+    config_ids = {row["config_id"] for row in deployment_rows}
     configs_by_id = {
         config_row["id"]: config_row
-        for config_row in await rows.filter_in(db, software_configs.TABLE, "id", names)
+        for config_row in await rows.filter_in(db, software_configs.TABLE, "id", config_ids)
     }
     return [
         {
@@ -72,9 +72,9 @@ def with_values(inputs: Iterable[Row], values: Mapping[str, Any]) -> list[Row]:
         for config_input in inputs
     ]
     declared_names = {config_input.get("name") for config_input in declared}
-    more = {name: value for name, value in values.items() if name not in declared_names}
+    undeclared = {name: value for name, value in values.items() if name not in declared_names}
     return declared + [
-        {"name": name, "type": "String", "value": value} for name, value in more.items()
+        {"name": name, "type": "String", "value": value} for name, value in undeclared.items()
     ]
 
 
@@ -91,18 +91,18 @@ def outcome(outputs: Iterable[Row], signal: Mapping[str, Any]) -> Row:
 
     `outputs` lists the outputs that its config declares.
     """
-    values, wrong = {name: signal.get(name) for name in (STDOUT, STDERR, STATUS_CODE)}, {}
+    values, errors = {name: signal.get(name) for name in (STDOUT, STDERR, STATUS_CODE)}, {}
     if str(signal.get(STATUS_CODE) or 0) != "0":
         text = f"Deployment exited with non-zero status code: {signal[STATUS_CODE]}"
-        wrong[STATUS_CODE] = text
+        errors[STATUS_CODE] = text
     for output in outputs:
         name = str(output.get("name"))
         if name in signal:
             values[name] = signal[name]
             if output.get("error_output") and signal[name]:
-                wrong[name] = str(signal[name])
-    reason = ", ".join(f"{name} : {text}" for name, text in wrong.items())
-    status = "FAILED" if wrong else "COMPLETE"
+                errors[name] = str(signal[name])
+    reason = ", ".join(f"{name} : {text}" for name, text in errors.items())
+    status = "FAILED" if errors else "COMPLETE"
     return {
         "output_values": values,
         "status": status,

@@ -100,12 +100,12 @@ def summary(definition: Row, *, hid: bool = False) -> Row:
     template = definition.get("template") or {}
     description = template.get("description") or template.get("Description") or ""
     imports = sorted(definition.get("imports") or {})
-    brief = {
+    stack_summary = {
         "description": str(description),
         "imports": imports,
         "bytes": quota.size_of(definition),
     }
-    return {**brief, "hides": hid or bool(definition.get("secrets") or hidden_in(template))}
+    return {**stack_summary, "hides": hid or bool(definition.get("secrets") or hidden_in(template))}
 
 
 async def has_hidden_parameters(db: Connection, root_id: str) -> bool:
@@ -168,17 +168,17 @@ async def insert(db: Connection, service: Service, row: Row) -> None:
     Raises:
         Fault: 409 if the name is taken, or 403 if a limit is reached.
     """
-    alive = (TABLE.c.project_id == row["project_id"], TABLE.c.deleted_us == 0)
+    not_deleted = (TABLE.c.project_id == row["project_id"], TABLE.c.deleted_us == 0)
     if row["owner_id"] is None:
-        if await rows.count(db, TABLE, *alive, TABLE.c.name == row["name"]):
+        if await rows.count(db, TABLE, *not_deleted, TABLE.c.name == row["name"]):
             raise StackFault(409, "StackExists", f"The Stack ({row['name']}) already exists.")
-        if await rows.count(db, TABLE, *alive, TABLE.c.owner_id.is_(None)) >= STACKS_MAX:
+        if await rows.count(db, TABLE, *not_deleted, TABLE.c.owner_id.is_(None)) >= STACKS_MAX:
             text = f"You have reached the maximum stacks per tenant, {STACKS_MAX}."
             raise StackFault(403, "RequestLimitExceeded", text)
-    brief = summary(row["definition"])
-    check_room = quota.check if row["owner_id"] is None else quota.check_nested
-    await check_room(db, row["project_id"], brief["bytes"])
-    await rows.insert(db, TABLE, {**row, "summary": brief})
+    stack_summary = summary(row["definition"])
+    check_quota = quota.check if row["owner_id"] is None else quota.check_nested
+    await check_quota(db, row["project_id"], stack_summary["bytes"])
+    await rows.insert(db, TABLE, {**row, "summary": stack_summary})
     await record_event(db, service, row, None)
     if row["owner_id"] is None and row["status"] == IN_PROGRESS:
         await enqueue(db, service, row)
@@ -217,8 +217,8 @@ async def enqueue(db: Connection, service: Service, row: Row, *, anew: bool = Fa
 async def wake_worker(db: Connection, service: Service, root_id: str) -> None:
     """Make a stack's waiting job due immediately, because the stack has changed."""
     table = JOBS.table
-    waits = (table.c.subject_id == root_id, table.c.owner.is_(None))
-    await rows.update_where(db, table, {"lease_us": service.now_us()}, *waits)
+    is_unclaimed = (table.c.subject_id == root_id, table.c.owner.is_(None))
+    await rows.update_where(db, table, {"lease_us": service.now_us()}, *is_unclaimed)
     after_commit(db, "stack", service.wake)
 
 
@@ -246,8 +246,8 @@ async def set_rollback_point(db: Connection, stack_id: str) -> None:
     for group in await groups_with_removals(db, stack_id):
         del group["data"][REMOVED_BEFORE_UPDATE]
         await rows.update(db, RESOURCES, group["id"], {"data": group["data"]})
-    left = RESOURCES.select().where(RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced)
-    for resource_row in await rows.fetch_all(db, left):
+    retired = RESOURCES.select().where(RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced)
+    for resource_row in await rows.fetch_all(db, retired):
         await rows.update(
             db,
             RESOURCES,
@@ -274,8 +274,8 @@ async def interrupt(db: Connection, service: Service, owner_id: str) -> None:
 
     The operations resume only with the next requested action.
     """
-    at_it = RESOURCES.c.stack_id == owner_id, RESOURCES.c.status == IN_PROGRESS
-    waiting = sa.select(RESOURCES.c.id).where(*at_it)
+    in_progress = RESOURCES.c.stack_id == owner_id, RESOURCES.c.status == IN_PROGRESS
+    waiting = sa.select(RESOURCES.c.id).where(*in_progress)
     table = deployment.deployment
     columns = {
         "status": FAILED,
@@ -287,41 +287,41 @@ async def interrupt(db: Connection, service: Service, owner_id: str) -> None:
     in_stack_action = RESOURCES.c.action.in_(
         STACK_ACTIONS
     )  # Nothing polls these resources any more, and the next action must query them again.
-    ended = {"status": FAILED, "reason": INTERRUPTED}
-    await rows.update_where(db, RESOURCES, ended, *at_it, in_stack_action)
-    for inner in await rows.filter_in(db, TABLE, "owner_id", [owner_id], "created_us"):
-        if inner["status"] == IN_PROGRESS and inner["action"] != DELETE:
-            text = f"Stack {inner['action']} cancelled: the parent stack failed"
-            changes = {"status": FAILED, "reason": text, "revision": inner["revision"] + 1}
-            await change(db, service, inner, **changes)
-            await interrupt(db, service, inner["id"])
+    interrupted = {"status": FAILED, "reason": INTERRUPTED}
+    await rows.update_where(db, RESOURCES, interrupted, *in_progress, in_stack_action)
+    for nested in await rows.filter_in(db, TABLE, "owner_id", [owner_id], "created_us"):
+        if nested["status"] == IN_PROGRESS and nested["action"] != DELETE:
+            text = f"Stack {nested['action']} cancelled: the parent stack failed"
+            changes = {"status": FAILED, "reason": text, "revision": nested["revision"] + 1}
+            await change(db, service, nested, **changes)
+            await interrupt(db, service, nested["id"])
 
 
 async def record_event(
-    db: Connection, service: Service, owner: Row, resource_row: Row | None
+    db: Connection, service: Service, stack_row: Row, resource_row: Row | None
 ) -> None:
     """Record an event for a stack, or for one of its resources."""
-    number = int((await db.execute(LAST_EVENT, {"stack": owner["id"]})).scalar() or 0) + 1
-    about = resource_row or owner
+    number = int((await db.execute(LAST_EVENT, {"stack": stack_row["id"]})).scalar() or 0) + 1
+    subject = resource_row or stack_row
     await rows.insert(
         db,
         EVENTS,
         {
             "id": service.new_id(),
-            "stack_id": owner["id"],
+            "stack_id": stack_row["id"],
             "number": number,
-            "resource_name": about["name"],
+            "resource_name": subject["name"],
             "resource_type": "OS::Heat::Stack" if resource_row is None else resource_row["type"],
-            "physical_id": owner["id"] if resource_row is None else resource_row["physical_id"],
-            "action": about["action"],
-            "status": about["status"],
-            "reason": about["reason"],
+            "physical_id": stack_row["id"] if resource_row is None else resource_row["physical_id"],
+            "action": subject["action"],
+            "status": subject["status"],
+            "reason": subject["reason"],
             "created_us": service.now_us(),
         },
     )
     if number % 100 == 0:
         await rows.delete(
-            db, EVENTS, EVENTS.c.stack_id == owner["id"], EVENTS.c.number <= number - EVENTS_MAX
+            db, EVENTS, EVENTS.c.stack_id == stack_row["id"], EVENTS.c.number <= number - EVENTS_MAX
         )
 
 
@@ -363,8 +363,8 @@ def outputs(row: Row, resource_rows: Iterable[Row]) -> Outputs:
     return outputs_of(resolve_template(row), resource_rows)
 
 
-def outputs_of(design: ResolvedTemplate, resource_rows: Iterable[Row]) -> Outputs:
+def outputs_of(resolved: ResolvedTemplate, resource_rows: Iterable[Row]) -> Outputs:
     """Evaluate the outputs of an already resolved template."""
-    design.add_resource_data(resource_rows)
-    values = {name: design.output(name) for name in design.template.outputs}
-    return Outputs(values, design.failures)
+    resolved.add_resource_data(resource_rows)
+    values = {name: resolved.output(name) for name in resolved.template.outputs}
+    return Outputs(values, resolved.failures)

@@ -88,19 +88,19 @@ async def reconcile_stack_tree(service: Service, root_id: str) -> bool | None:
         operation in progress.
     """
     table = stacks.TABLE
-    at_it = (table.c.root_id == root_id, table.c.status == IN_PROGRESS, table.c.deleted_us == 0)
+    in_progress = (table.c.root_id == root_id, table.c.status == IN_PROGRESS, table.c.deleted_us == 0)
     async with service.database.read() as db:
-        busy = await rows.fetch_all(
-            db, sa.select(table).where(*at_it).order_by(table.c.created_us, table.c.id)
+        active_stacks = await rows.fetch_all(
+            db, sa.select(table).where(*in_progress).order_by(table.c.created_us, table.c.id)
         )
-    root = next((row for row in busy if row["id"] == root_id), None)
+    root = next((row for row in active_stacks if row["id"] == root_id), None)
     if root is None:
         return None
-    done = False
-    for stack_row in reversed(busy):  # Innermost stacks first.
+    made_progress = False
+    for stack_row in reversed(active_stacks):  # Innermost stacks first.
         row = stacks.with_files(stack_row, root["definition"]["files"])
-        done |= await PASSES.get(row["action"], ConvergePass)(service, row).run_once()
-    return done
+        made_progress |= await PASSES.get(row["action"], ConvergePass)(service, row).run_once()
+    return made_progress
 
 
 class ConvergePass(ReconcilePass):
@@ -134,7 +134,7 @@ class ConvergePass(ReconcilePass):
     # -- Create and update ------------------------------------------------------------------------
 
     async def _converge(self, resource_rows: list[Row]) -> None:
-        design = await self.service.offload(stacks.resolve_template, self.stack)
+        resolved = await self.service.offload(stacks.resolve_template, self.stack)
         revision = self.stack["revision"]
         current = {row["name"]: row for row in resource_rows if not row["replaced"]}
         failed = failures(current.values(), revision)
@@ -142,15 +142,15 @@ class ConvergePass(ReconcilePass):
             if self._timed_out() or not any(is_in_progress(row, 0) for row in resource_rows):
                 await self._fail(failed)
             return
-        settled = {name for name, row in current.items() if is_converged(row, revision)}
-        design.add_resource_data(current[name] for name in settled)
-        if not design.resources.keys() <= settled:
+        converged = {name for name, row in current.items() if is_converged(row, revision)}
+        resolved.add_resource_data(current[name] for name in converged)
+        if not resolved.resources.keys() <= converged:
             updater = ResourceUpdater(self, resource_rows)
-            if not design.resources.keys() <= current.keys():
-                await updater.check_size(design)
-            await self._start_ready_resources(updater, design, current, settled)
+            if not resolved.resources.keys() <= current.keys():
+                await updater.check_size(resolved)
+            await self._start_ready_resources(updater, resolved, current, converged)
             return
-        dropped = [row for name, row in current.items() if name not in design.resources]
+        dropped = [row for name, row in current.items() if name not in resolved.resources]
         if self.stack["owner_id"] is not None:
             # A parent can still fail and roll back, so only the root stack deletes data.
             if not await self._remove(unused_associations(dropped, resource_rows)):
@@ -160,8 +160,8 @@ class ConvergePass(ReconcilePass):
                     await retirement.retire(db, dropped)
         elif not await self._clean_up(resource_rows, {row["name"] for row in dropped}):
             return
-        await self._refresh_attributes(design, current)
-        await self._complete(design)
+        await self._refresh_attributes(resolved, current)
+        await self._complete(resolved)
 
     async def _clean_up(self, resources: list[Row], dropped: set[str]) -> bool:
         """Delete retired and `dropped` resources, including those of nested stacks.
@@ -173,16 +173,16 @@ class ConvergePass(ReconcilePass):
         """
         async with self.service.database.read() as db:
             pending = await retirement.stacks_to_clean_up(db, self.stack["id"])
-        leaving = []
+        to_delete = []
         for row in resources:
             if row["replaced"] or row["name"] in dropped:
                 if not self.survives_rollback(row):
-                    leaving.append(row)
+                    to_delete.append(row)
             elif isinstance(resource_type_of(row["resolved_type"], row["name"]), Nested) and (
                 row["physical_id"] in pending or RETIRED_DEPENDENCIES in row["data"]
             ):
-                leaving.append({**row, "action": CLEAN_UP})
-        return await self._remove(leaving)
+                to_delete.append({**row, "action": CLEAN_UP})
+        return await self._remove(to_delete)
 
     async def _clean_up_nested(self, row: Row) -> bool:
         """Advance the cleanup of one nested stack. Return False if the cleanup has failed."""
@@ -206,8 +206,8 @@ class ConvergePass(ReconcilePass):
 
     async def commit(self, db: Connection, row: Row) -> None:
         """Make the update final (no rollback) if deleting `row` discards state."""
-        kind = resource_type_of(row["resolved_type"], row["name"])
-        if isinstance(kind, Nested) or not kind.only_waits:
+        resource_type = resource_type_of(row["resolved_type"], row["name"])
+        if isinstance(resource_type, Nested) or not resource_type.only_waits:
             await retirement.commit_update(db, self.stack)
 
     def survives_rollback(self, row: Row) -> bool:
@@ -217,9 +217,9 @@ class ConvergePass(ReconcilePass):
     async def _start_ready_resources(
         self,
         updater: ResourceUpdater,
-        design: ResolvedTemplate,
+        resolved: ResolvedTemplate,
         current: dict[str, Row],
-        settled: set[str],
+        converged: set[str],
     ) -> None:
         """Start ready resources in batches, in dependency order.
 
@@ -227,36 +227,36 @@ class ConvergePass(ReconcilePass):
         time slice stops the pass.
         """
         revision = self.stack["revision"]
-        places = {name: at for at, name in enumerate(design.resources) if name not in settled}
+        positions = {name: index for index, name in enumerate(resolved.resources) if name not in converged}
         order = graphlib.TopologicalSorter(
-            {name: design.dependencies[name] - settled for name in places}
+            {name: resolved.dependencies[name] - converged for name in positions}
         )
         order.prepare()
-        while wave := [
+        while batch := [
             name
-            for name in sorted(order.get_ready(), key=places.__getitem__)
+            for name in sorted(order.get_ready(), key=positions.__getitem__)
             if not is_in_progress(current.get(name), revision)
             and not is_paused(current.get(name), revision)
             and not self._must_pause(
-                current.get(name), (current[need] for need in design.dependencies[name])
+                current.get(name), (current[dependency] for dependency in resolved.dependencies[name])
             )
         ]:
-            for name in wave:
-                await updater.start(design, design.resources[name], current.get(name))
+            for name in batch:
+                await updater.start(resolved, resolved.resources[name], current.get(name))
             async with self.service.database.read() as db:
-                begun = await stacks.resources_by_name(db, self.stack["id"], *wave)
-            for row in begun:
+                started = await stacks.resources_by_name(db, self.stack["id"], *batch)
+            for row in started:
                 if row["status"] == IN_PROGRESS and row["revision"] == revision:
                     await self._poll_resource(row)
                 if is_converged(row, revision):
                     current[row["name"]] = row
-                    design.add_resource_data([row])
+                    resolved.add_resource_data([row])
                     order.done(row["name"])
-            if self._time_slice_expired() or failures(begun, revision):
+            if self._time_slice_expired() or failures(started, revision):
                 return
-            design.reset_budget(Expressions())
+            resolved.reset_budget(Expressions())
 
-    def _must_pause(self, row: Row | None, before: Iterable[Row]) -> bool:
+    def _must_pause(self, row: Row | None, predecessors: Iterable[Row]) -> bool:
         """Return True if a group member must pause after its predecessors.
 
         There is no pause if the group only grows or nothing has changed.
@@ -265,34 +265,34 @@ class ConvergePass(ReconcilePass):
         if not pause_s or (row is None and self.stack["action"] != CREATE):
             return False
         since_us = max(self.stack["started_us"], self.service.now_us() - pause_s * 1e6 + 1)
-        return any(predecessor["updated_us"] >= since_us for predecessor in before)
+        return any(predecessor["updated_us"] >= since_us for predecessor in predecessors)
 
     # -- Operations in progress -------------------------------------------------------------------
 
     async def _poll_resource(self, row: Row) -> None:
         """Poll a resource and record whether it is now ready, deleted or failed."""
-        kind = resource_type_of(row["resolved_type"], row["name"])
-        task = self.context_for(row)
+        resource_type = resource_type_of(row["resolved_type"], row["name"])
+        context = self.context_for(row)
         try:
             if row["action"] == DELETE:
-                if await kind.is_deleted(task) and not await is_paused_by_hook(
+                if await resource_type.is_deleted(context) and not await is_paused_by_hook(
                     self, "post-delete", row, row
                 ):
                     await self._delete_row(row)
                 return
-            if not await kind.check_create_complete(task):
+            if not await resource_type.check_create_complete(context):
                 return
-            attributes = await kind.get_attributes(task)
+            attributes = await resource_type.get_attributes(context)
             reference, hook = (
-                kind.reference({**row, "attributes": attributes}),
+                resource_type.reference({**row, "attributes": attributes}),
                 f"post-{row['action'].lower()}",
             )
             data = {} if reference is None else {"reference": reference}
-            if is_held := has_hook(self.stack, row["name"], hook):
+            if is_hooked := has_hook(self.stack, row["name"], hook):
                 data |= {"hook": [hook, self.stack["revision"]], "cleared": None}
             async with self.writing() as db:
                 await self._record(db, row, status=COMPLETE, attributes=attributes, more=data)
-                if is_held:
+                if is_hooked:
                     await stacks.record_event(
                         db, self.service, self.stack, {**row, "reason": pause_reason(hook)}
                     )
@@ -306,31 +306,31 @@ class ConvergePass(ReconcilePass):
 
     # -- Deletion ---------------------------------------------------------------------------------
 
-    async def _remove(self, leaving: list[Row]) -> bool:
+    async def _remove(self, to_delete: list[Row]) -> bool:
         """Delete resources in reverse dependency order.
 
         Return True once all are gone. Further batches start while deletions complete immediately.
         """
-        needs = {row["id"]: dependencies_of(row) for row in leaving}
-        users = Counter(name for names in needs.values() for name in names)
-        started = {row["id"] for row in leaving if is_deleting(row)}
-        while leaving:
+        dependencies = {row["id"]: dependencies_of(row) for row in to_delete}
+        dependent_counts = Counter(name for names in dependencies.values() for name in names)
+        started = {row["id"] for row in to_delete if is_deleting(row)}
+        while to_delete:
             # Dependencies from two revisions can form a cycle. Then try all, and let their services
             # enforce the order.
-            free = [row for row in leaving if not users[row["name"]]] or leaving
-            wave = [row for row in free if row["id"] not in started]
-            if not wave or self._time_slice_expired():
+            deletable = [row for row in to_delete if not dependent_counts[row["name"]]] or to_delete
+            batch = [row for row in deletable if row["id"] not in started]
+            if not batch or self._time_slice_expired():
                 return False
-            started.update(row["id"] for row in wave)
-            for row in wave:
+            started.update(row["id"] for row in batch)
+            for row in batch:
                 if not await self._start_delete(row):
                     return False
-            for row in wave:
+            for row in batch:
                 if is_deleting(row) and not await self._poll_and_continue(row):
                     return False
                 if row["action"] == "GONE":
-                    users.subtract(needs[row["id"]])
-            leaving = [row for row in leaving if row["action"] != "GONE"]
+                    dependent_counts.subtract(dependencies[row["id"]])
+            to_delete = [row for row in to_delete if row["action"] != "GONE"]
         return True
 
     async def _start_delete(self, row: Row) -> bool:
@@ -370,14 +370,14 @@ class ConvergePass(ReconcilePass):
             return False
         return True
 
-    async def _begin_removal(self, kind: ResourceType, row: Row) -> None:
+    async def _begin_removal(self, resource_type: ResourceType, row: Row) -> None:
         if row["deletion_policy"] == "Snapshot":
-            await self._snapshot_before_delete(kind, row)
+            await self._snapshot_before_delete(resource_type, row)
         async with self.writing() as db:
-            task = self.context_for(await self.current(db, row))
-            await kind.remove(task)
-            task.data.pop(UNTOUCHED, None)
-            columns = {"action": DELETE, "status": IN_PROGRESS, "data": task.data}
+            context = self.context_for(await self.current(db, row))
+            await resource_type.remove(context)
+            context.data.pop(UNTOUCHED, None)
+            columns = {"action": DELETE, "status": IN_PROGRESS, "data": context.data}
             columns["reason"] = "state changed"
             await rows.update(db, RESOURCES, row["id"], columns)
             await stacks.record_event(db, self.service, self.stack, {**row, **columns})
@@ -385,7 +385,7 @@ class ConvergePass(ReconcilePass):
         row |= columns
         self.made_progress = True
 
-    async def _snapshot_before_delete(self, kind: ResourceType, row: Row) -> None:
+    async def _snapshot_before_delete(self, resource_type: ResourceType, row: Row) -> None:
         """Take the image or backup that the Snapshot deletion policy retains.
 
         Raises:
@@ -397,21 +397,21 @@ class ConvergePass(ReconcilePass):
             return
         if row["data"].get("copied") != self.stack["revision"]:
             async with self.writing() as db:
-                task = self.context_for(await self.current(db, row))
-                await kind.act(task, SNAPSHOT)
-                data = {**task.data, "copied": self.stack["revision"]}
+                context = self.context_for(await self.current(db, row))
+                await resource_type.act(context, SNAPSHOT)
+                data = {**context.data, "copied": self.stack["revision"]}
                 await rows.update(db, RESOURCES, row["id"], {"data": data})
             row["data"], self.made_progress = data, True
         try:
-            is_copied = await kind.check_action_complete(self.context_for(row), SNAPSHOT)
+            is_snapshot_done = await resource_type.check_action_complete(self.context_for(row), SNAPSHOT)
         except NotFound as error:
             raise Refused("Failed", f"its snapshot no longer exists: {error.message}") from None
-        if not is_copied:
+        if not is_snapshot_done:
             raise Conflict("Busy", "its snapshot is still in progress")
 
     async def _delete_row(self, row: Row, *, stays: bool = False) -> None:
         """Delete the row of a resource that is gone or, with `stays`, is retained."""
-        gone = {**row, "action": DELETE, "status": COMPLETE, "reason": "state changed"}
+        event_row = {**row, "action": DELETE, "status": COMPLETE, "reason": "state changed"}
         async with self.writing() as db:
             if stays:
                 with contextlib.suppress(NotFound):
@@ -420,7 +420,7 @@ class ConvergePass(ReconcilePass):
                     )
                 await self.commit(db, row)
             await rows.delete(db, RESOURCES, RESOURCES.c.id == row["id"])
-            await stacks.record_event(db, self.service, self.stack, gone)
+            await stacks.record_event(db, self.service, self.stack, event_row)
         row["action"] = "GONE"
         self.made_progress = True
 
@@ -440,29 +440,29 @@ class ConvergePass(ReconcilePass):
             if failed
             else reason or f"{action.title()} timed out"
         )
-        goes_back = action in {CREATE, UPDATE} and not self.stack["disable_rollback"]
-        goes_back = goes_back and not retirement.is_committed(self.stack)
-        if not goes_back or self.stack["owner_id"] is not None:
+        rolls_back = action in {CREATE, UPDATE} and not self.stack["disable_rollback"]
+        rolls_back = rolls_back and not retirement.is_committed(self.stack)
+        if not rolls_back or self.stack["owner_id"] is not None:
             await self._set_stack_status(FAILED, failure_reason)
             return
-        back = (
+        rollback_columns = (
             {}
             if self.stack["previous_definition"] is None
             else {"definition": self.stack["previous_definition"]}
         )
-        back |= {"revision": self.stack["revision"] + 1, "started_us": self.service.now_us()}
+        rollback_columns |= {"revision": self.stack["revision"] + 1, "started_us": self.service.now_us()}
         async with self.writing() as db:
             await rollback.undo(db, self.stack["id"])
-            await self._set_stack_status(IN_PROGRESS, failure_reason, action=ROLLBACK, **back)
+            await self._set_stack_status(IN_PROGRESS, failure_reason, action=ROLLBACK, **rollback_columns)
 
     async def _refresh_attributes(
-        self, design: ResolvedTemplate, current: Mapping[str, Row]
+        self, resolved: ResolvedTemplate, current: Mapping[str, Row]
     ) -> None:
         """Re-read the attributes that outputs use, now that all resources exist.
 
         For example, a server had no floating IP yet when it became ready.
         """
-        for name in sorted(design.output_resources & current.keys()):
+        for name in sorted(resolved.output_resources & current.keys()):
             row = current[name]
             try:
                 attributes = await resource_type_of(row["resolved_type"], name).get_attributes(
@@ -474,13 +474,13 @@ class ConvergePass(ReconcilePass):
                         await rows.update(db, RESOURCES, row["id"], {"attributes": attributes})
             except (NotFound, Refused, Unavailable):
                 continue  # The outputs keep the attributes that were read earlier.
-        design.add_resource_data(current[name] for name in design.resources)
+        resolved.add_resource_data(current[name] for name in resolved.resources)
 
-    async def _complete(self, design: ResolvedTemplate) -> None:
+    async def _complete(self, resolved: ResolvedTemplate) -> None:
         """Publish the stack's exports and mark its operation as complete."""
         action = self.stack["action"]
         try:
-            exported = (await self.service.offload(design.exported)).items()
+            exported = (await self.service.offload(resolved.exported)).items()
             export_values = {name: None if value is UNKNOWN else value for name, value in exported}
             async with self.writing() as db:
                 export_error = await exports.publish(db, self.service, self.stack, export_values)
@@ -491,7 +491,7 @@ class ConvergePass(ReconcilePass):
         else:
             text = f"Stack {action} completed successfully"
             async with self.writing() as db:
-                if design.restoring:
+                if resolved.restoring:
                     await snapshots.end_restoration(db, self.stack["id"])
                 await self._set_stack_status(COMPLETE, text)
 
@@ -500,18 +500,18 @@ class ConvergePass(ReconcilePass):
         async with self.writing() as db:
             await exports.remove(db, self.stack["id"])
             await change_sets.delete_for_stack(db, self.stack["id"])
-        gone: Row = {}
+        deleted_columns: Row = {}
         if self.stack["action"] == DELETE:
             if not await self._remove_snapshots():
                 return
             remaining_definition = retained_definition(self.stack["definition"])
-            gone = {
+            deleted_columns = {
                 "deleted_us": self.service.now_us(),
                 "definition": remaining_definition,
                 "previous_definition": None,
             }
         text = f"Stack {self.stack['action']} completed successfully"
-        await self._set_stack_status(COMPLETE, text, **gone)
+        await self._set_stack_status(COMPLETE, text, **deleted_columns)
 
     async def _remove_snapshots(self) -> bool:
         """Delete the stack's snapshots and return True once they are all gone."""

@@ -23,24 +23,24 @@ def has_hook(stack: Row, name: str, hook: str) -> bool:
 
 
 async def is_paused_by_hook(
-    reconcile: ReconcilePass, hook: str, fresh: Row, row: Row | None
+    reconcile_pass: ReconcilePass, hook: str, desired: Row, row: Row | None
 ) -> bool:
     """Return True if a resource is paused at a hook, until an `unset_hook` signal."""
-    hook_marker, data = [hook, reconcile.stack["revision"]], {} if row is None else row["data"]
-    if not has_hook(reconcile.stack, fresh["name"], hook) or data.get("cleared") == hook_marker:
+    hook_marker, data = [hook, reconcile_pass.stack["revision"]], {} if row is None else row["data"]
+    if not has_hook(reconcile_pass.stack, desired["name"], hook) or data.get("cleared") == hook_marker:
         return False
     if data.get("hook") != hook_marker:
         text = pause_reason(hook)
-        async with reconcile.writing() as db:
+        async with reconcile_pass.writing() as db:
             if row is None:
-                row = {**fresh, "action": INIT, "status": COMPLETE, "revision": 0}
+                row = {**desired, "action": INIT, "status": COMPLETE, "revision": 0}
                 row |= {"reason": text, "data": {"hook": hook_marker}, "properties": {}}
                 await rows.insert(db, RESOURCES, row)
             else:
-                new_data = {**(await reconcile.current(db, row))["data"], "hook": hook_marker}
+                new_data = {**(await reconcile_pass.current(db, row))["data"], "hook": hook_marker}
                 await rows.update(db, RESOURCES, row["id"], {"data": new_data})
             await stacks.record_event(
-                db, reconcile.service, reconcile.stack, {**row, "reason": text}
+                db, reconcile_pass.service, reconcile_pass.stack, {**row, "reason": text}
             )
-        reconcile.made_progress = True
+        reconcile_pass.made_progress = True
     return True

@@ -93,8 +93,8 @@ class ReconcilePass:
             Superseded: The stack's revision, action or status has changed since the pass began.
         """
         async with self.service.database.together() as db:
-            now = await rows.fetch_one(db, STATE, {"stack_id": self.stack["id"]})
-            if now != {name: self.stack[name] for name in STATE_COLUMNS}:
+            latest = await rows.fetch_one(db, STATE, {"stack_id": self.stack["id"]})
+            if latest != {name: self.stack[name] for name in STATE_COLUMNS}:
                 raise Superseded
             yield db
 
@@ -104,10 +104,10 @@ class ReconcilePass:
         Raises:
             Superseded: The resource's revision, action or status has changed.
         """
-        now = await rows.by_id(db, RESOURCES, row["id"])
-        if now is None or any(now[name] != row[name] for name in STATE_COLUMNS):
+        latest = await rows.by_id(db, RESOURCES, row["id"])
+        if latest is None or any(latest[name] != row[name] for name in STATE_COLUMNS):
             raise Superseded
-        return now
+        return latest
 
     def context_for(self, row: Row) -> ResourceContext:
         """Return the context in which a resource type acts on the stored resource `row`."""

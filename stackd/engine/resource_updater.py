@@ -76,21 +76,21 @@ class ResourceUpdater:
             if row["replaced"]:
                 self._retired[row["name"]].append(row)
 
-    async def check_size(self, design: ResolvedTemplate) -> None:
+    async def check_size(self, resolved: ResolvedTemplate) -> None:
         """Raise TemplateFault if the stack tree would have too many resources.
 
         Replaced resources do not count, because they are about to be deleted.
         """
         columns = RESOURCES.c
         old = self._in_tree(), columns.replaced, columns.physical_id.is_not(None)
-        stays = (
+        is_live = (
             ~columns.replaced,
             columns.stack_id.not_in(sa.select(columns.physical_id).where(*old)),
         )
-        others = self._in_tree(), columns.stack_id != self._stack["id"]
+        in_other_stacks = self._in_tree(), columns.stack_id != self._stack["id"]
         async with self._service.database.read() as db:
-            count = await rows.count(db, RESOURCES, *others, *stays)
-        if count + len(design.resources) > RESOURCES_MAX:
+            count = await rows.count(db, RESOURCES, *in_other_stacks, *is_live)
+        if count + len(resolved.resources) > RESOURCES_MAX:
             raise TemplateFault(TOO_MANY, kind="RequestLimitExceeded")
 
     def _in_tree(self) -> sa.ColumnElement[bool]:
@@ -100,106 +100,106 @@ class ResourceUpdater:
         return RESOURCES.c.stack_id.in_(tree)
 
     async def start(
-        self, design: ResolvedTemplate, definition: Definition, row: Row | None
+        self, resolved: ResolvedTemplate, definition: Definition, row: Row | None
     ) -> None:
         """Start creating or updating a resource. A rejected request fails the resource."""
         name = definition.name
-        target = design.environment.type_of(name, definition.type)
-        fresh = self._new_row(definition, target, design.dependencies[name])
+        type_name = resolved.environment.type_of(name, definition.type)
+        desired = self._new_row(definition, type_name, resolved.dependencies[name])
         try:
-            target, kind, properties = await self._service.offload(properties_of, design, name)
+            type_name, resource_type, properties = await self._service.offload(properties_of, resolved, name)
             if row is not None:
-                check_external(target, row)
-            fresh["resolved_type"] = target
+                check_external(type_name, row)
+            desired["resolved_type"] = type_name
             location = f"resources.{name}.metadata"
-            fresh["metadata"] = await self._service.offload(
-                design.value, definition.metadata, location
+            desired["metadata"] = await self._service.offload(
+                resolved.value, definition.metadata, location
             )
-            fresh["properties"] = properties
+            desired["properties"] = properties
             if row is not None and row["action"] == INIT and row["physical_id"]:
-                await self._adopt(kind, row, fresh)
+                await self._adopt(resource_type, row, desired)
                 return
             if self._stack["action"] == ADOPT:
-                fresh["action"] = ADOPT
+                desired["action"] = ADOPT
                 raise Refused("NotFound", abandon_adopt.NO_RESOURCE_ID)
-            await self._create_or_update(design, kind, fresh, row)
+            await self._create_or_update(resolved, resource_type, desired, row)
         except NotFound as error:
             if row is None or not await self._was_deleted_externally(row):
-                await self._record_failure(fresh, row, error.message)
+                await self._record_failure(desired, row, error.message)
         except Refused as error:
-            await self._record_failure(fresh, row, design.without_hidden(error.message))
+            await self._record_failure(desired, row, resolved.without_hidden(error.message))
         except Unavailable as error:
             log.info("%s of %s waits: %s", name, self._stack["name"], error.message)
         except PROGRAMMING_ERRORS as error:
-            await self._record_failure(fresh, row, report_internal_error(error, self._stack["id"]))
+            await self._record_failure(desired, row, report_internal_error(error, self._stack["id"]))
 
     async def _create_or_update(
-        self, design: ResolvedTemplate, kind: ResourceType, fresh: Row, row: Row | None
+        self, resolved: ResolvedTemplate, resource_type: ResourceType, desired: Row, row: Row | None
     ) -> None:
-        """Start the action that turns the current resource `row` into the definition `fresh`."""
-        name, target, properties = fresh["name"], fresh["resolved_type"], fresh["properties"]
-        restored = design.restored(name)
+        """Start the action that turns the current resource `row` into the definition `desired`."""
+        name, type_name, properties = desired["name"], desired["resolved_type"], desired["properties"]
+        restored = resolved.restored(name)
         if row is None or row["physical_id"] is None:
-            if not await is_paused_by_hook(self._pass, "pre-create", fresh, row):
-                await self._replace(design, kind, fresh, row)
+            if not await is_paused_by_hook(self._pass, "pre-create", desired, row):
+                await self._replace(resolved, resource_type, desired, row)
             return
         if is_partly_updated(row) and await self._was_deleted_externally(row):
             return
-        task = self._pass.context_for(row)
-        live = await drift(design, task, target)
-        unchanged = await references.unchanged(task, target, properties)
+        context = self._pass.context_for(row)
+        live = await drift(resolved, context, type_name)
+        unchanged = await references.unchanged(context, type_name, properties)
         compared = properties
         if self._stack["action"] == ROLLBACK:
-            compared = kind.rollback_properties(row["properties"], properties)
-        is_same, changes = plan_update(row, target, compared, unchanged | live, restored)
+            compared = resource_type.rollback_properties(row["properties"], properties)
+        in_place, changes = plan_update(row, type_name, compared, unchanged | live, restored)
         # The hook applies even if nothing changes.
-        if await is_paused_by_hook(self._pass, "pre-update", fresh, row):
+        if await is_paused_by_hook(self._pass, "pre-update", desired, row):
             return
-        if action := design.restricted(name, changes, is_same=is_same):
+        if action := resolved.restricted(name, changes, is_same=in_place):
             reason = f"ResourceActionRestricted: {action} is restricted for resource."
             await self._reject(row, reason)
             return
-        if not is_same:
-            await self._replace(design, kind, fresh, row)
+        if not in_place:
+            await self._replace(resolved, resource_type, desired, row)
             return
         # A failed update may have retired a resource with exactly this definition. Drift does not
         # count as a difference, or two drifted resources would be exchanged in every pass.
         differs = (
-            self._retired[name] and plan_update(row, target, properties, unchanged, restored)[1]
+            self._retired[name] and plan_update(row, type_name, properties, unchanged, restored)[1]
         )
-        if differs and await self._reinstate(fresh, row, restored, exact=True):
+        if differs and await self._reinstate(desired, row, restored, exact=True):
             return
         try:
-            check_supported(name, fresh["type"], changes, properties)
+            check_supported(name, desired["type"], changes, properties)
         except UnsupportedUpdate as error:
             await self._reject(row, error.message)
             return
         if row["data"].get(RELEASED):
             if not await self._reclaim_ports(row):
                 return
-            changes = dict.fromkeys(kind.reapplied, IN_PLACE) | changes
-        owed = restored if restore.is_pending(restored, row) else {}
-        await self._update(kind, row, fresh, changes, owed)
+            changes = dict.fromkeys(resource_type.reapplied, IN_PLACE) | changes
+        pending_restore = restored if restore.is_pending(restored, row) else {}
+        await self._update(resource_type, row, desired, changes, pending_restore)
 
     async def _replace(
-        self, design: ResolvedTemplate, kind: ResourceType, fresh: Row, row: Row | None
+        self, resolved: ResolvedTemplate, resource_type: ResourceType, desired: Row, row: Row | None
     ) -> None:
         """Put a matching retired resource in the place of `row`, or else create a new one."""
-        restored = design.restored(fresh["name"])
-        if await self._reinstate(fresh, row, restored):
+        restored = resolved.restored(desired["name"])
+        if await self._reinstate(desired, row, restored):
             return
         if row is None or await self._prepare_for_replace(row):
-            fresh["data"] = {MARK: design.restoring["mark"]} if design.restoring else {}
+            desired["data"] = {MARK: resolved.restoring["mark"]} if resolved.restoring else {}
             await self._create(
-                kind, fresh, row, restore.restore_properties(restored, fresh["properties"])
+                resource_type, desired, row, restore.restore_properties(restored, desired["properties"])
             )
 
     async def _reinstate(
-        self, fresh: Row, row: Row | None, restored: Row, *, exact: bool = False
+        self, desired: Row, row: Row | None, restored: Row, *, exact: bool = False
     ) -> bool:
         """Put a matching retired resource in the place of `row`. Return False if there is none."""
-        retired = map(self._pass.context_for, self._retired[fresh["name"]])
-        match = await retirement.find_reusable(retired, fresh, restored, exact=exact)
+        retired = map(self._pass.context_for, self._retired[desired["name"]])
+        match = await retirement.find_reusable(retired, desired, restored, exact=exact)
         if match is None:
             return False
         async with self._pass.writing() as db:
@@ -239,14 +239,14 @@ class ResourceUpdater:
             return True
         return False
 
-    def _new_row(self, definition: Definition, kind: str, needs: Iterable[str]) -> Row:
+    def _new_row(self, definition: Definition, type_name: str, dependencies: Iterable[str]) -> Row:
         now_us = self._service.now_us()
         return {
             "id": self._service.new_id(),
             "stack_id": self._stack["id"],
             "name": definition.name,
             "type": definition.type,
-            "resolved_type": kind,
+            "resolved_type": type_name,
             "physical_id": None,
             "action": CREATE,
             "status": IN_PROGRESS,
@@ -257,7 +257,7 @@ class ResourceUpdater:
             "properties": {},
             "attributes": {},
             "metadata": {},
-            "requires": sorted(needs),
+            "requires": sorted(dependencies),
             "data": {},
             "created_us": now_us,
             "updated_us": now_us,
@@ -271,12 +271,12 @@ class ResourceUpdater:
         """
         if row["physical_id"] is None:
             return True
-        kind = resource_type_of(row["resolved_type"], row["name"])
+        resource_type = resource_type_of(row["resolved_type"], row["name"])
         try:
             async with self._pass.writing() as db:
-                if await kind.release_for_replacement(self._pass.context_for(row)):
+                if await resource_type.release_for_replacement(self._pass.context_for(row)):
                     return True
-                if kind.reapplied:
+                if resource_type.reapplied:
                     data = (await self._pass.current(db, row))["data"]
                     self._pass.made_progress |= not data.get(RELEASED)
                     await rows.update(db, RESOURCES, row["id"], {"data": {**data, RELEASED: True}})
@@ -293,54 +293,54 @@ class ResourceUpdater:
         return False
 
     async def _create(
-        self, kind: ResourceType, fresh: Row, before: Row | None, properties: Mapping[str, Any]
+        self, resource_type: ResourceType, desired: Row, previous: Row | None, properties: Mapping[str, Any]
     ) -> None:
         """Create a physical resource, insert its row and retire the old one atomically."""
-        task = ResourceContext(self._service, self._stack, fresh, properties)
-        await kind.prepare(task)
+        context = ResourceContext(self._service, self._stack, desired, properties)
+        await resource_type.prepare(context)
         async with self._pass.writing() as db:
             if await rows.count(db, RESOURCES, self._in_tree()) >= ROWS_MAX:
                 raise Refused("RequestLimitExceeded", TOO_MANY)
-            fresh["physical_id"] = await kind.create(task)
-            await references.record(task, kind)
-            fresh["data"] = task.data
-            if before is not None and before["physical_id"] is None:
-                await rows.delete(db, RESOURCES, RESOURCES.c.id == before["id"])
-            elif before is not None:
-                await rows.update(db, RESOURCES, before["id"], {"replaced": True})
-            await rows.insert(db, RESOURCES, fresh)
-            await stacks.record_event(db, self._service, self._stack, fresh)
+            desired["physical_id"] = await resource_type.create(context)
+            await references.record(context, resource_type)
+            desired["data"] = context.data
+            if previous is not None and previous["physical_id"] is None:
+                await rows.delete(db, RESOURCES, RESOURCES.c.id == previous["id"])
+            elif previous is not None:
+                await rows.update(db, RESOURCES, previous["id"], {"replaced": True})
+            await rows.insert(db, RESOURCES, desired)
+            await stacks.record_event(db, self._service, self._stack, desired)
         self._pass.made_progress = True
 
-    async def _adopt(self, kind: ResourceType, row: Row, fresh: Row) -> None:
+    async def _adopt(self, resource_type: ResourceType, row: Row, desired: Row) -> None:
         """Adopt a physical resource that another stack abandoned."""
-        if row["physical_id"] == abandon_adopt.NESTED_STACK and not isinstance(kind, Nested):
+        if row["physical_id"] == abandon_adopt.NESTED_STACK and not isinstance(resource_type, Nested):
             raise Refused("NotFound", abandon_adopt.NO_RESOURCE_ID)
-        row = {**row, "resolved_type": fresh["resolved_type"], "type": fresh["type"]}
+        row = {**row, "resolved_type": desired["resolved_type"], "type": desired["type"]}
         preserved = ("id", "physical_id", "data", "created_us")
-        columns = {name: value for name, value in fresh.items() if name not in preserved}
-        more = await kind.fetch(
-            ResourceContext(self._service, self._stack, row, fresh["properties"])
+        columns = {name: value for name, value in desired.items() if name not in preserved}
+        extra_data = await resource_type.fetch(
+            ResourceContext(self._service, self._stack, row, desired["properties"])
         )
         async with self._pass.writing() as db:
-            now = {
+            latest = {
                 **await self._pass.current(db, row),
                 "resolved_type": row["resolved_type"],
                 "type": row["type"],
             }
-            task = ResourceContext(self._service, self._stack, now, fresh["properties"])
-            task.data |= more
-            columns |= {"physical_id": await kind.adopt(task), "data": task.data, "action": ADOPT}
+            context = ResourceContext(self._service, self._stack, latest, desired["properties"])
+            context.data |= extra_data
+            columns |= {"physical_id": await resource_type.adopt(context), "data": context.data, "action": ADOPT}
             await rows.update(db, RESOURCES, row["id"], columns)
             await stacks.record_event(db, self._service, self._stack, {**row, **columns})
         self._pass.made_progress = True
 
     async def _update(
-        self, kind: ResourceType, row: Row, fresh: Row, changes: Mapping[str, str], owed: Row
+        self, resource_type: ResourceType, row: Row, desired: Row, changes: Mapping[str, str], pending_restore: Row
     ) -> None:
         """Update a resource in place, which may change only its row.
 
-        If `owed` is a restore entry, the contents are overwritten from its snapshot. A previously
+        If `pending_restore` is a restore entry, the contents are overwritten from its snapshot. A previously
         failed update is retried.
         """
         copied_columns = {
@@ -351,55 +351,55 @@ class ResourceUpdater:
             "resolved_type",
             "type",
         }
-        if kind.admin_only and not admins_of(self._stack):
+        if resource_type.admin_only and not admins_of(self._stack):
             # A user without permission to delete the resource may not change its deletion policy.
             copied_columns -= {"deletion_policy"}
-        columns = {name: fresh[name] for name in (*copied_columns, "properties")}
-        properties = restore.restore_properties(owed, fresh["properties"])
-        is_due = bool(changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
-        renamed, more = (
-            {name: fresh[name] for name in ("resolved_type", "type", "metadata")},
+        columns = {name: desired[name] for name in (*copied_columns, "properties")}
+        properties = restore.restore_properties(pending_restore, desired["properties"])
+        needs_update = bool(changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
+        type_columns, extra_data = (
+            {name: desired[name] for name in ("resolved_type", "type", "metadata")},
             dict[str, Any](),
         )
-        if is_due:
-            more = await kind.fetch(
-                ResourceContext(self._service, self._stack, row | renamed, properties)
+        if needs_update:
+            extra_data = await resource_type.fetch(
+                ResourceContext(self._service, self._stack, row | type_columns, properties)
             )
         async with self._pass.writing() as db:
-            now = await self._pass.current(db, row)
-            task = ResourceContext(self._service, self._stack, now | renamed, properties)
-            task.data |= more
+            latest = await self._pass.current(db, row)
+            context = ResourceContext(self._service, self._stack, latest | type_columns, properties)
+            context.data |= extra_data
             for flag in (NEEDS_UPDATE, REJECTED, RELEASED):
-                task.data.pop(flag, None)
-            if isinstance(kind, Nested) and (
-                former := dependencies_of(now) - set(fresh["requires"])
+                context.data.pop(flag, None)
+            if isinstance(resource_type, Nested) and (
+                dropped_dependencies := dependencies_of(latest) - set(desired["requires"])
             ):
-                task.data[RETIRED_DEPENDENCIES] = sorted(former)
-            if is_due:
-                await kind.update(task, {name: properties.get(name) for name in changes})
-                task.data |= {MARK: owed["mark"]} if owed else {}
+                context.data[RETIRED_DEPENDENCIES] = sorted(dropped_dependencies)
+            if needs_update:
+                await resource_type.update(context, {name: properties.get(name) for name in changes})
+                context.data |= {MARK: pending_restore["mark"]} if pending_restore else {}
                 columns |= {"action": UPDATE, "status": IN_PROGRESS}
-                columns |= {name: fresh[name] for name in ("updated_us", "reason")}
-            if properties != now["properties"]:
-                await references.record(task, kind)
-                ignored_changes.record(task, kind, fresh["properties"])
-            columns["data"] = task.data
+                columns |= {name: desired[name] for name in ("updated_us", "reason")}
+            if properties != latest["properties"]:
+                await references.record(context, resource_type)
+                ignored_changes.record(context, resource_type, desired["properties"])
+            columns["data"] = context.data
             await rows.update(db, RESOURCES, row["id"], columns)
             if "status" in columns:
                 await stacks.record_event(db, self._service, self._stack, {**row, **columns})
         self._pass.made_progress = True
 
-    async def _record_failure(self, fresh: Row, row: Row | None, reason: str) -> None:
+    async def _record_failure(self, desired: Row, row: Row | None, reason: str) -> None:
         """Record a resource as failed, whether or not it existed before."""
         failed = {"status": FAILED, "reason": reason, "revision": self._stack["revision"]}
         async with self._pass.writing() as db:
             if row is None:
-                fresh |= failed
-                await rows.insert(db, RESOURCES, fresh)
+                desired |= failed
+                await rows.insert(db, RESOURCES, desired)
             else:
-                is_none = is_broken(row) or row["action"] == INIT
-                failed["action"] = row["action"] if is_none else UPDATE
-                fresh = {**row, **failed}
+                keeps_action = is_broken(row) or row["action"] == INIT
+                failed["action"] = row["action"] if keeps_action else UPDATE
+                desired = {**row, **failed}
                 await rows.update(db, RESOURCES, row["id"], failed)
-            await stacks.record_event(db, self._service, self._stack, fresh)
+            await stacks.record_event(db, self._service, self._stack, desired)
         self._pass.made_progress = True

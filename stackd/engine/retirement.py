@@ -32,18 +32,18 @@ async def retire(db: Connection, resources: Iterable[Row]) -> None:
         await rows.update(db, RESOURCES, row["id"], {"replaced": True})
 
 
-async def health_problem(task: ResourceContext) -> str:
+async def health_problem(context: ResourceContext) -> str:
     """Return why a resource cannot return to service, or "" if it can.
 
     Raises:
         NeedsAdmin, Unavailable: The health of the resource cannot be determined.
     """
-    kind = resource_type_of(task.row["resolved_type"], task.row["name"])
+    resource_type = resource_type_of(context.row["resolved_type"], context.row["name"])
     try:
-        if isinstance(kind, RestResource):
-            await kind.check(task)
+        if isinstance(resource_type, RestResource):
+            await resource_type.check(context)
         else:
-            await kind.live_properties(task)
+            await resource_type.live_properties(context)
     except NeedsAdmin:
         raise
     except Refused as error:
@@ -67,18 +67,18 @@ async def find_reusable(
     """
     if restore.SNAPSHOT_KEY in restored:  # The contents must come from the snapshot.
         return None
-    target, properties = requested["resolved_type"], requested["properties"]
+    type_name, properties = requested["resolved_type"], requested["properties"]
     matches: list[tuple[bool, ResourceContext]] = []
-    for task in retired:
-        if task.row["action"] == DELETE and not task.data.get(stacks.UNTOUCHED):
+    for context in retired:
+        if context.row["action"] == DELETE and not context.data.get(stacks.UNTOUCHED):
             continue
-        unchanged = await references.unchanged(task, target, properties)
-        is_same, changes = plan_update(task.row, target, properties, unchanged, restored)
-        if is_same and UNSUPPORTED not in changes.values() and not (exact and changes):
-            matches.insert(0, (bool(changes), task))
-    for _, task in sorted(matches, key=lambda match: match[0]):
-        if not await health_problem(task):
-            return task.row
+        unchanged = await references.unchanged(context, type_name, properties)
+        in_place, changes = plan_update(context.row, type_name, properties, unchanged, restored)
+        if in_place and UNSUPPORTED not in changes.values() and not (exact and changes):
+            matches.insert(0, (bool(changes), context))
+    for _, context in sorted(matches, key=lambda match: match[0]):
+        if not await health_problem(context):
+            return context.row
     return None
 
 
@@ -145,7 +145,7 @@ async def commit_update(db: Connection, stack: Row) -> None:
     """
     if stack["owner_id"] is not None or stack["action"] != stacks.UPDATE or is_committed(stack):
         return
-    former = {**restore.stopped(stack["definition"]), COMMITTED: stack["revision"]}
-    await rows.update(db, stacks.TABLE, stack["id"], {"previous_definition": former})
+    previous = {**restore.stopped(stack["definition"]), COMMITTED: stack["revision"]}
+    await rows.update(db, stacks.TABLE, stack["id"], {"previous_definition": previous})
     await stacks.set_rollback_point(db, stack["id"])
-    stack["previous_definition"] = former
+    stack["previous_definition"] = previous

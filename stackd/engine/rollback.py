@@ -14,25 +14,25 @@ from stackd.resources.registry import is_broken
 
 
 async def restore_replaced(
-    db: Connection, stack_id: str, goes: Callable[[Row, list[Row]], bool]
+    db: Connection, stack_id: str, should_revert: Callable[[Row, list[Row]], bool]
 ) -> None:
-    """Reinstate the predecessor of each resource for which `goes` returns True.
+    """Reinstate the predecessor of each resource for which `should_revert` returns True.
 
-    `goes` receives the resource and the replaced ones of the same name. Nested stacks are included.
+    `should_revert` receives the resource and the replaced ones of the same name. Nested stacks are included.
     """
-    table, others = stacks.RESOURCES, defaultdict[tuple[str, str], list[Row]](list)
+    table, retired_by_name = stacks.RESOURCES, defaultdict[tuple[str, str], list[Row]](list)
     statement = table.select().where(table.c.stack_id.in_(stacks.tree(stack_id)))
     resource_rows = await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
     for old in resource_rows:
         if old["replaced"]:
-            others[old["stack_id"], old["name"]].append(old)
+            retired_by_name[old["stack_id"], old["name"]].append(old)
     changed_stacks = set()
     for new in resource_rows:
-        older = others[new["stack_id"], new["name"]]
-        if not new["replaced"] and goes(new, older) and (before := _original_resource(older)):
-            data = {key: value for key, value in before["data"].items() if key != REPLACED_EARLIER}
+        retired = retired_by_name[new["stack_id"], new["name"]]
+        if not new["replaced"] and should_revert(new, retired) and (original := _original_resource(retired)):
+            data = {key: value for key, value in original["data"].items() if key != REPLACED_EARLIER}
             await rows.update(db, table, new["id"], {"replaced": True})
-            await rows.update(db, table, before["id"], {"replaced": False, "data": data})
+            await rows.update(db, table, original["id"], {"replaced": False, "data": data})
             changed_stacks.add(new["stack_id"])
     await _require_update(db, resource_rows, changed_stacks)
 
@@ -48,21 +48,21 @@ async def _require_update(db: Connection, resources: list[Row], stack_ids: set[s
             stack_ids.add(row["stack_id"])
 
 
-def _original_resource(older: list[Row]) -> Row | None:
+def _original_resource(retired: list[Row]) -> Row | None:
     """Return the resource that the last update began with, if it is healthy.
 
     Otherwise, return the newest healthy earlier one, or None.
     """
-    first = [row for row in older if REPLACED_EARLIER not in row["data"]][:1]
-    candidates = first + [row for row in reversed(older) if REPLACED_EARLIER in row["data"]]
-    well = (row for row in candidates if row["action"] != stacks.DELETE and not is_broken(row))
-    return next(well, None)
+    first = [row for row in retired if REPLACED_EARLIER not in row["data"]][:1]
+    candidates = first + [row for row in reversed(retired) if REPLACED_EARLIER in row["data"]]
+    healthy = (row for row in candidates if row["action"] != stacks.DELETE and not is_broken(row))
+    return next(healthy, None)
 
 
 async def undo(db: Connection, stack_id: str) -> None:
     """Revert the replacements and group removals of an update before its rollback."""
     await restore_replaced(
-        db, stack_id, lambda _, older: any(REPLACED_EARLIER not in row["data"] for row in older)
+        db, stack_id, lambda _, retired: any(REPLACED_EARLIER not in row["data"] for row in retired)
     )
     for group in await stacks.groups_with_removals(db, stack_id):
         group["data"]["gone"] = group["data"].pop(stacks.REMOVED_BEFORE_UPDATE)

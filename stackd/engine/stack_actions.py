@@ -49,13 +49,13 @@ class StackActionPass(ReconcilePass):
             for row in existing
             if row["revision"] != revision or row["status"] == IN_PROGRESS
         }
-        first = _predecessors(existing, backwards=action == SUSPEND)
-        left = [row for row in existing if row["revision"] != revision]
-        while wave := [row for row in left if waiting.isdisjoint(first[row["name"]])]:
-            left = [row for row in left if not waiting.isdisjoint(first[row["name"]])]
-            for row in wave:
+        predecessors = _predecessors(existing, backwards=action == SUSPEND)
+        remaining = [row for row in existing if row["revision"] != revision]
+        while batch := [row for row in remaining if waiting.isdisjoint(predecessors[row["name"]])]:
+            remaining = [row for row in remaining if not waiting.isdisjoint(predecessors[row["name"]])]
+            for row in batch:
                 await self._begin(row)
-            for row in wave:
+            for row in batch:
                 if row["status"] == IN_PROGRESS:
                     await self._poll_action(row)
                 if row["revision"] == revision and row["status"] != IN_PROGRESS:
@@ -95,11 +95,11 @@ class StackActionPass(ReconcilePass):
         columns |= {"reason": "state changed", "revision": self.stack["revision"]}
         try:
             async with self.writing() as db:
-                task = self.context_for(await self.current(db, row))
+                context = self.context_for(await self.current(db, row))
                 await resource_type_of(row["resolved_type"], row["name"]).act(
-                    task, columns["action"]
+                    context, columns["action"]
                 )
-                columns["data"] = task.data
+                columns["data"] = context.data
                 await rows.update(db, RESOURCES, row["id"], columns)
                 await stacks.record_event(db, self.service, self.stack, {**row, **columns})
             row |= columns
@@ -108,8 +108,8 @@ class StackActionPass(ReconcilePass):
             log.info("%s of %s waits: %s", row["name"], self.stack["name"], error.message)
         except Refused as error:
             # Marking it as failed for lack of rights would cause a replacement.
-            is_known = not isinstance(error, NeedsAdmin)
-            columns |= {"status": FAILED if is_known else COMPLETE, "reason": error.message}
+            is_real_failure = not isinstance(error, NeedsAdmin)
+            columns |= {"status": FAILED if is_real_failure else COMPLETE, "reason": error.message}
             await self.set_resource_status(row, **columns)
 
     async def _poll_action(self, row: Row) -> None:
@@ -117,8 +117,8 @@ class StackActionPass(ReconcilePass):
             if await resource_type_of(row["resolved_type"], row["name"]).check_action_complete(
                 self.context_for(row), row["action"]
             ):
-                well = {"marked": False} if row["data"].get("marked") else None
-                await self.set_resource_status(row, status=COMPLETE, more=well)
+                unmarked = {"marked": False} if row["data"].get("marked") else None
+                await self.set_resource_status(row, status=COMPLETE, more=unmarked)
         except Refused as error:
             await self.set_resource_status(row, status=FAILED, reason=error.message)
         except Unavailable as error:
@@ -132,13 +132,13 @@ def _predecessors(resource_rows: list[Row], *, backwards: bool) -> dict[str, set
     """Return the names of the resources that must precede each resource."""
     predecessors = defaultdict[str, set[str]](set)
     for row in resource_rows:
-        for need in row["requires"]:
-            later, earlier = (need, row["name"]) if backwards else (row["name"], need)
+        for dependency in row["requires"]:
+            later, earlier = (dependency, row["name"]) if backwards else (row["name"], dependency)
             predecessors[later].add(earlier)
     return predecessors
 
 
-async def drift(design: ResolvedTemplate, task: ResourceContext, target: str) -> dict[str, Any]:
+async def drift(resolved: ResolvedTemplate, context: ResourceContext, type_name: str) -> dict[str, Any]:
     """Return a resource's live properties if the update uses `converge`.
 
     Both the preview and the update call this.
@@ -146,10 +146,10 @@ async def drift(design: ResolvedTemplate, task: ResourceContext, target: str) ->
     Raises:
         NotFound: The resource no longer exists.
     """
-    row = task.row
-    is_asked = design.converges and exists(row) and not is_broken(row)
-    is_asked = is_asked and is_same_type(row["resolved_type"], target)
-    return await resource_type_of(target, row["name"]).live_properties(task) if is_asked else {}
+    row = context.row
+    should_query = resolved.converges and exists(row) and not is_broken(row)
+    should_query = should_query and is_same_type(row["resolved_type"], type_name)
+    return await resource_type_of(type_name, row["name"]).live_properties(context) if should_query else {}
 
 
 def exists(row: Row) -> bool:
@@ -157,7 +157,7 @@ def exists(row: Row) -> bool:
 
     A resource with a failed or unfinished change does not count.
     """
-    is_whole = row["status"] == COMPLETE or (
+    is_intact = row["status"] == COMPLETE or (
         row["status"] == FAILED and row["action"] in STACK_ACTIONS
     )
-    return is_whole and row["physical_id"] is not None and row["action"] != INIT
+    return is_intact and row["physical_id"] is not None and row["action"] != INIT

@@ -49,51 +49,51 @@ class Alarm(RestResource):
         """Build the alarm's rule from its properties."""
         return {name: values[name] for name in self.rule if values.get(name) is not None}
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the complete request body for the alarm."""
         common = {name: properties[name] for name in COMMON if properties.get(name) is not None}
         rule = self.build_rule(properties)
         return {
             **common,
-            "name": task.generated_name(),
+            "name": context.generated_name(),
             "type": self.kind,
             f"{self.kind}_rule": rule,
         }
 
-    async def create(self, task: ResourceContext) -> str:
-        alarm = await self.request(task, "POST", self.path, await self.body(task, task.properties))
+    async def create(self, context: ResourceContext) -> str:
+        alarm = await self.request(context, "POST", self.path, await self.body(context, context.properties))
         return str(alarm["alarm_id"])
 
-    async def show(self, task: ResourceContext) -> dict[str, Any]:
+    async def show(self, context: ResourceContext) -> dict[str, Any]:
         """Fetch the alarm from Aodh. Raises NotFound."""
-        alarm: dict[str, Any] = await self.request(task, "GET", f"{self.path}/{task.id}")
+        alarm: dict[str, Any] = await self.request(context, "GET", f"{self.path}/{context.id}")
         return alarm
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return the current values of the properties that the template sets."""
-        alarm = await self.show(task)
-        now = {**alarm[f"{self.kind}_rule"], **alarm}
-        template_values = task.properties
+        alarm = await self.show(context)
+        live = {**alarm[f"{self.kind}_rule"], **alarm}
+        template_values = context.properties
         return {
-            name: now[name] for name in self.properties if template_values.get(name) is not None
+            name: live[name] for name in self.properties if template_values.get(name) is not None
         }
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Replace the alarm's definition, preserving its state."""
         del changed
-        await self._put(task, await self.body(task, task.properties))
+        await self._put(context, await self.body(context, context.properties))
 
-    async def _put(self, task: ResourceContext, body: Mapping[str, Any]) -> None:
-        state = (await self.show(task))["state"]
-        await self.request(task, "PUT", f"{self.path}/{task.id}", {**body, "state": state})
+    async def _put(self, context: ResourceContext, body: Mapping[str, Any]) -> None:
+        state = (await self.show(context))["state"]
+        await self.request(context, "PUT", f"{self.path}/{context.id}", {**body, "state": state})
 
-    async def act(self, task: ResourceContext, action: str) -> None:
+    async def act(self, context: ResourceContext, action: str) -> None:
         """Disable the alarm on suspend and restore its `enabled` setting on resume."""
-        await super().act(task, action)
+        await super().act(context, action)
         if action in {SUSPEND, RESUME}:
-            body = await self.body(task, task.properties)
-            is_on = action == RESUME and task.properties["enabled"]
-            await self._put(task, {**body, "enabled": is_on})
+            body = await self.body(context, context.properties)
+            is_enabled = action == RESUME and context.properties["enabled"]
+            await self._put(context, {**body, "enabled": is_enabled})
 
 
 class Composite(Alarm):
@@ -121,14 +121,14 @@ class Composite(Alarm):
         rule = values["composite_rule"]
         return {str(rule["operator"]): rule["rules"]}
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return the current property values, with the rule in the template's format."""
-        alarm = await self.show(task)
+        alarm = await self.show(context)
         operator, rules = next(iter(alarm["composite_rule"].items()))
-        now = {**alarm, "composite_rule": {"operator": operator, "rules": rules}}
-        template_values = task.properties
+        live = {**alarm, "composite_rule": {"operator": operator, "rules": rules}}
+        template_values = context.properties
         return {
-            name: now[name] for name in self.properties if template_values.get(name) is not None
+            name: live[name] for name in self.properties if template_values.get(name) is not None
         }
 
 

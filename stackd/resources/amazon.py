@@ -52,21 +52,21 @@ def checked_map(value: Any, allowed_keys: Iterable[str], location: str) -> Mappi
     return value
 
 
-async def find_stack_resource(task: ResourceContext, physical_id: str, kind: str) -> Row:
+async def find_stack_resource(context: ResourceContext, physical_id: str, type_name: str) -> Row:
     """Return the project's stack resource with this physical ID and type.
 
     Raises:
         NotFound: No such resource exists.
     """
-    async with task.service.database.read() as db:
+    async with context.service.database.read() as db:
         for row in await rows.filter_in(
             db, stacks.RESOURCES, "physical_id", [physical_id], "created_us"
         ):
-            home = await rows.by_id(db, stacks.TABLE, row["stack_id"])
-            is_in_project = home is not None and home["project_id"] == task.stack["project_id"]
-            if row["resolved_type"] == kind and is_in_project:
+            stack = await rows.by_id(db, stacks.TABLE, row["stack_id"])
+            is_in_project = stack is not None and stack["project_id"] == context.stack["project_id"]
+            if row["resolved_type"] == type_name and is_in_project:
                 return row
-    raise NotFound("NotFound", f"there is no {kind} {physical_id[:80]}")
+    raise NotFound("NotFound", f"there is no {type_name} {physical_id[:80]}")
 
 
 class Translated(ResourceType):
@@ -91,61 +91,61 @@ class Translated(ResourceType):
     def supports_snapshot(self, properties: Mapping[str, Any]) -> bool:
         return self.native.supports_snapshot(properties)
 
-    def native_context(self, task: ResourceContext) -> ResourceContext:
+    def native_context(self, context: ResourceContext) -> ResourceContext:
         """Return a context with the native properties, sharing the same resource data."""
-        native_task = ResourceContext(
-            task.service, task.stack, task.row, self._native(task.properties)
+        native_context = ResourceContext(
+            context.service, context.stack, context.row, self._native(context.properties)
         )
-        native_task.data = task.data
-        return native_task
+        native_context.data = context.data
+        return native_context
 
-    async def create(self, task: ResourceContext) -> str:
-        return await self.native.create(self.native_context(task))
+    async def create(self, context: ResourceContext) -> str:
+        return await self.native.create(self.native_context(context))
 
-    async def adopt(self, task: ResourceContext) -> str:
-        return await self.native.adopt(self.native_context(task))
+    async def adopt(self, context: ResourceContext) -> str:
+        return await self.native.adopt(self.native_context(context))
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Verify that the resource exists.
 
         No live properties are returned, because the native ones have different names.
         """
-        await self.native.live_properties(self.native_context(task))
+        await self.native.live_properties(self.native_context(context))
         return {}
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
-        return await self.native.check_create_complete(self.native_context(task))
+    async def check_create_complete(self, context: ResourceContext) -> bool:
+        return await self.native.check_create_complete(self.native_context(context))
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         del changed
-        after = self.native_context(task)
-        how = self.native.change(self._native(task.row["properties"]), after.properties)
-        await self.native.update(after, {name: after.properties.get(name) for name in how})
+        native_context = self.native_context(context)
+        changes = self.native.change(self._native(context.row["properties"]), native_context.properties)
+        await self.native.update(native_context, {name: native_context.properties.get(name) for name in changes})
 
-    async def release_for_replacement(self, task: ResourceContext) -> bool:
-        return await self.native.release_for_replacement(self.native_context(task))
+    async def release_for_replacement(self, context: ResourceContext) -> bool:
+        return await self.native.release_for_replacement(self.native_context(context))
 
-    async def remove(self, task: ResourceContext) -> None:
-        await self.native.remove(self.native_context(task))
+    async def remove(self, context: ResourceContext) -> None:
+        await self.native.remove(self.native_context(context))
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
-        return await self.native.is_deleted(self.native_context(task))
+    async def is_deleted(self, context: ResourceContext) -> bool:
+        return await self.native.is_deleted(self.native_context(context))
 
-    async def act(self, task: ResourceContext, action: str) -> None:
-        await self.native.act(self.native_context(task), action)
+    async def act(self, context: ResourceContext, action: str) -> None:
+        await self.native.act(self.native_context(context), action)
 
-    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
-        return await self.native.check_action_complete(self.native_context(task), action)
+    async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
+        return await self.native.check_action_complete(self.native_context(context), action)
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the AWS attributes, derived from the native type's attributes."""
         return self.map_attributes(
-            task, await self.native.get_attributes(self.native_context(task))
+            context, await self.native.get_attributes(self.native_context(context))
         )
 
     def map_attributes(
-        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+        self, context: ResourceContext, native_attributes: Mapping[str, Any]
     ) -> dict[str, Any]:
         """Map native attributes to their AWS names."""
-        del task, native_attributes
+        del context, native_attributes
         return {}

@@ -74,18 +74,18 @@ def matching_flavor(flavors: Sequence[Mapping[str, Any]], instance_type: str) ->
         if instance_type in {flavor["id"], flavor["name"]}:
             return str(flavor["id"])
     _, dot, size = instance_type.partition(".")
-    times = size.removesuffix("xlarge")
+    multiplier = size.removesuffix("xlarge")
     memory_mib = MEMORY_MIB.get(size, 0) if dot else 0
-    if dot and size.endswith("xlarge") and (not times or (times.isascii() and times.isdigit())):
-        memory_mib = XLARGE_MIB * int(times[:4] or 1)
-    enough = [flavor for flavor in flavors if memory_mib and flavor["ram"] >= memory_mib]
-    if not enough:
+    if dot and size.endswith("xlarge") and (not multiplier or (multiplier.isascii() and multiplier.isdigit())):
+        memory_mib = XLARGE_MIB * int(multiplier[:4] or 1)
+    large_enough = [flavor for flavor in flavors if memory_mib and flavor["ram"] >= memory_mib]
+    if not large_enough:
         raise Refused(
             "NoFlavor", f"there is no flavor {instance_type[:80]} and no equivalent flavor"
         )
     return str(
         min(
-            enough,
+            large_enough,
             key=lambda flavor: (flavor["ram"], flavor["vcpus"], flavor["disk"], flavor["id"]),
         )["id"]
     )
@@ -164,40 +164,40 @@ class Instance(ResourceType):
                 changes[name] = UNSUPPORTED
         return changes
 
-    async def adopt(self, task: ResourceContext) -> str:
+    async def adopt(self, context: ResourceContext) -> str:
         """Adopt an existing server. Heat's data does not list ports or addresses."""
-        await self.live_properties(task)
-        task.data |= {name: task.data.get(name, []) for name in ("ports", "addresses")}
-        return task.id
+        await self.live_properties(context)
+        context.data |= {name: context.data.get(name, []) for name in ("ports", "addresses")}
+        return context.id
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Verify that the server exists. Raises NotFound."""
-        await self._server.show(task)
+        await self._server.show(context)
         return {}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the server with its ports and, if requested, a floating IP."""
-        values = task.properties
-        flavors = (await task.request("GET", f"{BASE}/flavors/detail"))["flavors"]
-        image = await volume.image(task, values["ImageId"])
+        values = context.properties
+        flavors = (await context.request("GET", f"{BASE}/flavors/detail"))["flavors"]
+        image = await volume.image(context, values["ImageId"])
         server: dict[str, Any] = {
-            "name": tags_of(values).get("Name") or task.generated_name(),
+            "name": tags_of(values).get("Name") or context.generated_name(),
             "flavorRef": matching_flavor(flavors, values["InstanceType"]),
             "imageRef": image,
             "metadata": {name: str(value) for name, value in tags_of(values).items()},
         }
         server |= {"key_name": values["KeyName"]} if values["KeyName"] else {}
-        if text := _user_data(values["UserData"] or "", task.row["metadata"]):
+        if text := _user_data(values["UserData"] or "", context.row["metadata"]):
             server["user_data"] = text
         if values["AvailabilityZone"]:
             server["availability_zone"] = values["AvailabilityZone"]
-        task.data |= {"ports": [], "addresses": []}
+        context.data |= {"ports": [], "addresses": []}
         if interfaces := _interfaces(values):
             server["networks"] = [
-                await self._interface(task, interface) for interface in interfaces
+                await self._interface(context, interface) for interface in interfaces
             ]
         else:
-            if network := await default_network(task):
+            if network := await default_network(context):
                 server["networks"] = [{"uuid": network}]
             if groups := values["SecurityGroupIds"] or values["SecurityGroups"]:
                 server["security_groups"] = [{"name": group_name} for group_name in groups]
@@ -206,10 +206,10 @@ class Instance(ResourceType):
         request = {"server": server}
         if hints := values["NovaSchedulerHints"]:
             request["os:scheduler_hints"] = {hint["Key"]: hint["Value"] for hint in hints}
-        return await launch(task, request)
+        return await launch(context, request)
 
     async def _interface(
-        self, task: ResourceContext, interface: Mapping[str, Any]
+        self, context: ResourceContext, interface: Mapping[str, Any]
     ) -> dict[str, Any]:
         """Return an existing port, or create one that is deleted with the instance."""
         if interface.get("NetworkInterfaceId"):
@@ -218,71 +218,71 @@ class Instance(ResourceType):
         address = {"subnet_id": subnet}
         if interface.get("PrivateIpAddress"):
             address["ip_address"] = interface["PrivateIpAddress"]
-        port: dict[str, Any] = {"network_id": await network_of(task, subnet)}
-        port |= {"fixed_ips": [address], "name": task.generated_name()}
+        port: dict[str, Any] = {"network_id": await network_of(context, subnet)}
+        port |= {"fixed_ips": [address], "name": context.generated_name()}
         if interface.get("GroupSet"):
-            port["security_groups"] = [await group(task, name) for name in interface["GroupSet"]]
-        port_id = (await task.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
-        task.data["ports"].append(port_id)
+            port["security_groups"] = [await group(context, name) for name in interface["GroupSet"]]
+        port_id = (await context.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
+        context.data["ports"].append(port_id)
         public = interface.get("AssociatePublicIpAddress")
         if public is None:
             with contextlib.suppress(NotFound):
-                public = (await find_stack_resource(task, subnet, SUBNET))["properties"][
+                public = (await find_stack_resource(context, subnet, SUBNET))["properties"][
                     "MapPublicIpOnLaunch"
                 ]
         if public in {True, "true"}:
-            body = {"floating_network_id": await external_network(task), "port_id": port_id}
-            response = await task.request("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
-            task.data["addresses"].append(response["floatingip"]["id"])
+            body = {"floating_network_id": await external_network(context), "port_id": port_id}
+            response = await context.request("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
+            context.data["addresses"].append(response["floatingip"]["id"])
         return {"port": port_id}
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once the server is running with the requested interfaces and volumes."""
         return await self._server.check_create_complete(
-            task
-        ) and await instance_updates.sync_volumes(task)
+            context
+        ) and await instance_updates.sync_volumes(context)
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Start the in-place update.
 
         `check_create_complete` attaches and detaches interfaces and volumes.
         """
-        path, properties = f"{BASE}/servers/{task.id}", task.properties
-        if task.row["status"] != FAILED:  # A failed update is resumed from its plan.
-            task.data.pop("interfaces", None)
-            task.data.pop(instance_updates.VOLUME_PLAN, None)
+        path, properties = f"{BASE}/servers/{context.id}", context.properties
+        if context.row["status"] != FAILED:  # A failed update is resumed from its plan.
+            context.data.pop("interfaces", None)
+            context.data.pop(instance_updates.VOLUME_PLAN, None)
         if changed.keys() & {"NetworkInterfaces", "SubnetId"}:
-            await self._plan_interfaces(task)
+            await self._plan_interfaces(context)
         if (
             changed.keys() & {"NetworkInterfaces", "SecurityGroupIds", "SecurityGroups"}
             and not properties["NetworkInterfaces"]
         ):
             names = properties["SecurityGroupIds"] or properties["SecurityGroups"]
-            await instance_updates.set_security_groups(task, names or ["default"])
+            await instance_updates.set_security_groups(context, names or ["default"])
         if "UserData" in changed:
-            user_data = _user_data(properties["UserData"] or "", task.row["metadata"])
-            await task.request("PUT", path, {"server": {"user_data": user_data or None}})
+            user_data = _user_data(properties["UserData"] or "", context.row["metadata"])
+            await context.request("PUT", path, {"server": {"user_data": user_data or None}})
         if "Volumes" in changed:
-            instance_updates.plan_volumes(task)
+            instance_updates.plan_volumes(context)
         if "Tags" in changed:
-            tags = {name: str(value) for name, value in tags_of(task.properties).items()}
-            await task.request("PUT", f"{path}/metadata", {"metadata": tags})
+            tags = {name: str(value) for name, value in tags_of(context.properties).items()}
+            await context.request("PUT", f"{path}/metadata", {"metadata": tags})
             if tags.get("Name"):
-                await task.request("PUT", path, {"server": {"name": tags["Name"]}})
+                await context.request("PUT", path, {"server": {"name": tags["Name"]}})
         if "InstanceType" in changed:  # Last, because a resizing server rejects other changes.
-            flavors = (await task.request("GET", f"{BASE}/flavors/detail"))["flavors"]
+            flavors = (await context.request("GET", f"{BASE}/flavors/detail"))["flavors"]
             flavor_id = matching_flavor(flavors, changed["InstanceType"])
-            if flavor_id != (await self._server.show(task))["flavor"]["id"]:
-                await task.request("POST", f"{path}/action", {"resize": {"flavorRef": flavor_id}})
+            if flavor_id != (await self._server.show(context))["flavor"]["id"]:
+                await context.request("POST", f"{path}/action", {"resize": {"flavorRef": flavor_id}})
 
-    async def _plan_interfaces(self, task: ResourceContext) -> None:
+    async def _plan_interfaces(self, context: ResourceContext) -> None:
         """Store the requested ports in the resource data, reusing the attached ports that match."""
-        requested = _interfaces(task.properties) or await _default_interfaces(task)
-        previous = _interfaces(task.row["properties"])
+        requested = _interfaces(context.properties) or await _default_interfaces(context)
+        previous = _interfaces(context.row["properties"])
         supplied = {interface.get("NetworkInterfaceId") for interface in previous}
-        attached = await instance_updates.attached_interfaces(task)
+        attached = await instance_updates.attached_interfaces(context)
         # Without interfaces in the previous template, Nova created the first port.
-        owned = set(task.data["ports"]) if previous else {nic["port_id"] for nic in attached[:1]}
+        owned = set(context.data["ports"]) if previous else {nic["port_id"] for nic in attached[:1]}
         reusable = [nic for nic in attached if nic["port_id"] in owned]
         ports = []
         for interface in requested:
@@ -293,82 +293,82 @@ class Instance(ResourceType):
             )
             match = None if spec.port else next(filter(spec.matches, reusable), None)
             if match is None:
-                ports.append((await self._interface(task, interface))["port"])
+                ports.append((await self._interface(context, interface))["port"])
                 continue
             reusable.remove(match)
             ports.append(match["port_id"])
-            task.data["ports"] = list(dict.fromkeys([*task.data["ports"], match["port_id"]]))
-            await instance_updates.update_port(task, match["port_id"], interface)
-        await instance_updates.move_floating_ips(task, [nic["port_id"] for nic in reusable], ports)
+            context.data["ports"] = list(dict.fromkeys([*context.data["ports"], match["port_id"]]))
+            await instance_updates.update_port(context, match["port_id"], interface)
+        await instance_updates.move_floating_ips(context, [nic["port_id"] for nic in reusable], ports)
         managed = {*owned, *supplied, *ports}
         unmanaged = [nic["port_id"] for nic in attached if nic["port_id"] not in managed]
-        task.data["interfaces"] = ports + unmanaged
+        context.data["interfaces"] = ports + unmanaged
 
-    async def release_for_replacement(self, task: ResourceContext) -> bool:
+    async def release_for_replacement(self, context: ResourceContext) -> bool:
         """Release the ports and fixed IPs named in the template, for a replacement."""
-        values = task.properties
+        values = context.properties
         interfaces = _interfaces(values)
         exclusive_ports = {interface.get("NetworkInterfaceId") for interface in interfaces} - {None}
         if any(interface.get("PrivateIpAddress") for interface in interfaces):
-            exclusive_ports |= set(task.data["ports"])
-        path = f"{BASE}/servers/{task.id}/os-interface"
+            exclusive_ports |= set(context.data["ports"])
+        path = f"{BASE}/servers/{context.id}/os-interface"
         ports = [
             attachment["port_id"]
-            for attachment in (await task.request("GET", path))["interfaceAttachments"]
+            for attachment in (await context.request("GET", path))["interfaceAttachments"]
         ]
         attached = [port_id for port_id in ports if port_id in exclusive_ports]
         if attached:
             with contextlib.suppress(Conflict):  # The server is busy.
-                await task.request("DELETE", f"{path}/{attached[0]}")
+                await context.request("DELETE", f"{path}/{attached[0]}")
             return False
         await self._delete_ports(
-            task, [port_id for port_id in task.data["ports"] if port_id in exclusive_ports]
+            context, [port_id for port_id in context.data["ports"] if port_id in exclusive_ports]
         )
         return True
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Delete the server. `is_deleted` deletes its ports and floating IPs afterwards."""
         try:
-            await task.request("DELETE", f"{BASE}/servers/{task.id}")
+            await context.request("DELETE", f"{BASE}/servers/{context.id}")
         except NotFound:
-            if not task.data["ports"]:
+            if not context.data["ports"]:
                 raise
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True once the server is gone, then delete its floating IPs and ports."""
-        if not await self._server.is_deleted(task):
+        if not await self._server.is_deleted(context):
             return False
-        for floating_ip_id in task.data["addresses"]:
+        for floating_ip_id in context.data["addresses"]:
             with contextlib.suppress(NotFound):
-                await task.request("DELETE", f"{NETWORKS}/floatingips/{floating_ip_id}")
-        await self._delete_ports(task, task.data["ports"])
+                await context.request("DELETE", f"{NETWORKS}/floatingips/{floating_ip_id}")
+        await self._delete_ports(context, context.data["ports"])
         return True
 
-    async def _delete_ports(self, task: ResourceContext, ports: Sequence[str]) -> None:
+    async def _delete_ports(self, context: ResourceContext, ports: Sequence[str]) -> None:
         for port_id in ports:
             with contextlib.suppress(NotFound):
-                await task.request("DELETE", f"{NETWORKS}/ports/{port_id}")
+                await context.request("DELETE", f"{NETWORKS}/ports/{port_id}")
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the instance's attributes, with its first fixed and floating IPs.
 
         Without a floating IP, the public address is the fixed IP.
         """
-        server = (await task.request("GET", f"{BASE}/servers/{task.id}"))["server"]
+        server = (await context.request("GET", f"{BASE}/servers/{context.id}"))["server"]
         addresses = [
             address
             for network_addresses in server["addresses"].values()
             for address in network_addresses
         ]
         first = {
-            kind: next(
-                (address["addr"] for address in addresses if address["OS-EXT-IPS:type"] == kind), ""
+            address_type: next(
+                (address["addr"] for address in addresses if address["OS-EXT-IPS:type"] == address_type), ""
             )
-            for kind in ("fixed", "floating")
+            for address_type in ("fixed", "floating")
         }
         public = first["floating"] or first["fixed"]
         return {
-            "InstanceId": task.id,
+            "InstanceId": context.id,
             "PrivateIp": first["fixed"],
             "PublicIp": public,
             "PrivateDnsName": first["fixed"],
@@ -424,13 +424,13 @@ def _interfaces(values: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     ]
 
 
-async def _default_interfaces(task: ResourceContext) -> list[Mapping[str, Any]]:
+async def _default_interfaces(context: ResourceContext) -> list[Mapping[str, Any]]:
     """Return the interface of an instance whose template names no subnet."""
-    network_id = await default_network(task)
+    network_id = await default_network(context)
     if network_id is None:
         return []
-    network = (await task.request("GET", f"{NETWORKS}/networks/{network_id}"))["network"]
-    groups = task.properties["SecurityGroupIds"] or task.properties["SecurityGroups"]
+    network = (await context.request("GET", f"{NETWORKS}/networks/{network_id}"))["network"]
+    groups = context.properties["SecurityGroupIds"] or context.properties["SecurityGroups"]
     return [{"SubnetId": network["subnets"][0], "GroupSet": groups}]
 
 
@@ -510,10 +510,10 @@ class Volume(Translated):
         return native_properties | ({"name": name} if name else {})
 
     def map_attributes(
-        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+        self, context: ResourceContext, native_attributes: Mapping[str, Any]
     ) -> dict[str, Any]:
         del native_attributes
-        return {"VolumeId": task.id}
+        return {"VolumeId": context.id}
 
 
 class VolumeAttachment(Translated):
@@ -546,10 +546,10 @@ class Key(Translated):
         return {"name": values["KeyName"], "public_key": values["PublicKeyMaterial"]}
 
     def map_attributes(
-        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+        self, context: ResourceContext, native_attributes: Mapping[str, Any]
     ) -> dict[str, Any]:
         del native_attributes
-        return {"KeyPairId": task.id}
+        return {"KeyPairId": context.id}
 
 
 KINDS: dict[str, ResourceType] = {

@@ -60,48 +60,48 @@ class Vpc(ResourceType):
         ),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the network and the router that its subnets will share."""
-        about = {"name": task.generated_name(), **name_and_tags(task.properties)}
-        tags, created_ids = about.pop("tags"), {}
+        fields = {"name": context.generated_name(), **name_and_tags(context.properties)}
+        tags, created_ids = fields.pop("tags"), {}
         for resource_type in ("network", "router"):
-            done = await task.request("POST", f"{BASE}/{resource_type}s", {resource_type: about})
-            created_ids[resource_type] = str(done[resource_type]["id"])
+            response = await context.request("POST", f"{BASE}/{resource_type}s", {resource_type: fields})
+            created_ids[resource_type] = str(response[resource_type]["id"])
             if tags:
-                await task.request(
+                await context.request(
                     "PUT",
                     f"{BASE}/{resource_type}s/{created_ids[resource_type]}/tags",
                     {"tags": tags},
                 )
-        task.data["router"] = created_ids["router"]
+        context.data["router"] = created_ids["router"]
         return created_ids["network"]
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the network's tags."""
         if "Tags" in changed:
-            tags = {"tags": name_and_tags(task.properties)["tags"]}
-            await task.request("PUT", f"{BASE}/networks/{task.id}/tags", tags)
+            tags = {"tags": name_and_tags(context.properties)["tags"]}
+            await context.request("PUT", f"{BASE}/networks/{context.id}/tags", tags)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Delete the router and the network, which must be empty."""
         with contextlib.suppress(NotFound):
-            await task.request("DELETE", f"{BASE}/routers/{task.data['router']}")
-        await task.request("DELETE", f"{BASE}/networks/{task.id}")
+            await context.request("DELETE", f"{BASE}/routers/{context.data['router']}")
+        await context.request("DELETE", f"{BASE}/networks/{context.id}")
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the VPC's ID, CIDR block and default security group."""
-        response = await task.request("GET", f"{BASE}/security-groups?name=default")
+        response = await context.request("GET", f"{BASE}/security-groups?name=default")
         default = [group["id"] for group in response["security_groups"]]
         return {
-            "VpcId": task.id,
-            "CidrBlock": task.properties["CidrBlock"],
+            "VpcId": context.id,
+            "CidrBlock": context.properties["CidrBlock"],
             "DefaultSecurityGroup": default[0] if default else "",
         }
 
 
-async def router_of(task: ResourceContext, vpc: str) -> str:
+async def router_of(context: ResourceContext, vpc: str) -> str:
     """Return the ID of a VPC's router. Raises NotFound."""
-    return str((await find_stack_resource(task, vpc, VPC))["data"]["router"])
+    return str((await find_stack_resource(context, vpc, VPC))["data"]["router"])
 
 
 class Subnet(ResourceType):
@@ -116,43 +116,43 @@ class Subnet(ResourceType):
     }
     attributes: ClassVar = {"SubnetId": "", "VpcId": "", "CidrBlock": "", "AvailabilityZone": ""}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the subnet in the VPC's network and add a router interface."""
-        values = task.properties
-        about = {"name": task.generated_name(), **name_and_tags(values)}
-        tags = about.pop("tags")
-        router = await router_of(task, values["VpcId"])
-        about |= {"network_id": values["VpcId"], "cidr": values["CidrBlock"], "ip_version": 4}
+        values = context.properties
+        fields = {"name": context.generated_name(), **name_and_tags(values)}
+        tags = fields.pop("tags")
+        router = await router_of(context, values["VpcId"])
+        fields |= {"network_id": values["VpcId"], "cidr": values["CidrBlock"], "ip_version": 4}
         subnet = str(
-            (await task.request("POST", f"{BASE}/subnets", {"subnet": about}))["subnet"]["id"]
+            (await context.request("POST", f"{BASE}/subnets", {"subnet": fields}))["subnet"]["id"]
         )
         if tags:
-            await task.request("PUT", f"{BASE}/subnets/{subnet}/tags", {"tags": tags})
-        leg = {"subnet_id": subnet}
-        await task.request("PUT", f"{BASE}/routers/{router}/add_router_interface", leg)
-        task.data["router"] = router
+            await context.request("PUT", f"{BASE}/subnets/{subnet}/tags", {"tags": tags})
+        interface = {"subnet_id": subnet}
+        await context.request("PUT", f"{BASE}/routers/{router}/add_router_interface", interface)
+        context.data["router"] = router
         return subnet
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the subnet's tags."""
         if "Tags" in changed:
-            tags = {"tags": name_and_tags(task.properties)["tags"]}
-            await task.request("PUT", f"{BASE}/subnets/{task.id}/tags", tags)
+            tags = {"tags": name_and_tags(context.properties)["tags"]}
+            await context.request("PUT", f"{BASE}/subnets/{context.id}/tags", tags)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Remove the router interface and delete the subnet."""
-        path = f"{BASE}/routers/{task.data['router']}/remove_router_interface"
+        path = f"{BASE}/routers/{context.data['router']}/remove_router_interface"
         with contextlib.suppress(NotFound):
-            await task.request("PUT", path, {"subnet_id": task.id})
-        await task.request("DELETE", f"{BASE}/subnets/{task.id}")
+            await context.request("PUT", path, {"subnet_id": context.id})
+        await context.request("DELETE", f"{BASE}/subnets/{context.id}")
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the attributes, taken from the subnet's properties."""
-        values = task.properties
+        values = context.properties
         copied = {name: values[name] for name in ("VpcId", "CidrBlock")}
         return {
             **copied,
-            "SubnetId": task.id,
+            "SubnetId": context.id,
             "AvailabilityZone": values["AvailabilityZone"] or "nova",
         }
 
@@ -163,12 +163,12 @@ class InternetGateway(ResourceType):
     properties: ClassVar = {"Tags": TAGS}
     attributes: ClassVar = {"InternetGatewayId": ""}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Return the row's ID, because there is no physical resource."""
-        return str(task.row["id"])
+        return str(context.row["id"])
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
-        return {"InternetGatewayId": task.id}
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
+        return {"InternetGatewayId": context.id}
 
 
 class VpcGatewayAttachment(ResourceType):
@@ -179,36 +179,36 @@ class VpcGatewayAttachment(ResourceType):
         "InternetGatewayId": Property(required=True, change=IN_PLACE),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Set the external gateway of the VPC's router."""
-        values = task.properties
-        await find_stack_resource(task, values["InternetGatewayId"], GATEWAY)
-        router = await router_of(task, values["VpcId"])
-        gateway = {"external_gateway_info": {"network_id": await external_network(task)}}
-        await task.request("PUT", f"{BASE}/routers/{router}", {"router": gateway})
-        task.data["router"] = router
-        return str(task.row["id"])
+        values = context.properties
+        await find_stack_resource(context, values["InternetGatewayId"], GATEWAY)
+        router = await router_of(context, values["VpcId"])
+        gateway = {"external_gateway_info": {"network_id": await external_network(context)}}
+        await context.request("PUT", f"{BASE}/routers/{router}", {"router": gateway})
+        context.data["router"] = router
+        return str(context.row["id"])
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Verify the new gateway. All gateways lead to the same external network."""
         del changed
-        await find_stack_resource(task, task.properties["InternetGatewayId"], GATEWAY)
+        await find_stack_resource(context, context.properties["InternetGatewayId"], GATEWAY)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Clear the router's external gateway, which no floating IP may still use."""
         body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
-        await task.request("PUT", f"{BASE}/routers/{task.data['router']}", body)
+        await context.request("PUT", f"{BASE}/routers/{context.data['router']}", body)
 
 
-async def external_network(task: ResourceContext) -> str:
+async def external_network(context: ResourceContext) -> str:
     """Return the ID of the external network. Raises Refused if there is none."""
-    networks = (await task.request("GET", f"{BASE}/networks?router:external=true"))["networks"]
+    networks = (await context.request("GET", f"{BASE}/networks?router:external=true"))["networks"]
     if not networks:
         raise Refused("NoOuterNetwork", "the cloud has no external network")
     return str(networks[0]["id"])
 
 
-async def default_network(task: ResourceContext) -> str | None:
+async def default_network(context: ResourceContext) -> str | None:
     """Return the ID of the network that acts as the default VPC, or None.
 
     This is the project's own or shared internal network that no stack created.
@@ -217,31 +217,31 @@ async def default_network(task: ResourceContext) -> str | None:
         Refused: Several networks qualify.
     """
     networks: dict[str, Row] = {}
-    for owner_filter in (f"project_id={task.stack['project_id']}", "shared=true"):
+    for owner_filter in (f"project_id={context.stack['project_id']}", "shared=true"):
         path = f"{BASE}/networks?{owner_filter}&router:external=false&admin_state_up=true"
         networks |= {
             candidate["id"]: candidate
-            for candidate in (await task.request("GET", path))["networks"]
+            for candidate in (await context.request("GET", path))["networks"]
         }
-    columns, home = stacks.RESOURCES.c, stacks.TABLE.c
-    project_stacks = sa.select(home.id).where(home.project_id == task.stack["project_id"])
+    columns, stack_columns = stacks.RESOURCES.c, stacks.TABLE.c
+    project_stacks = sa.select(stack_columns.id).where(stack_columns.project_id == context.stack["project_id"])
     statement = sa.select(columns.physical_id).where(
         columns.stack_id.in_(project_stacks), columns.resolved_type.in_(NETWORK_TYPES)
     )
-    async with task.service.database.read() as db:
-        of_stacks = {row["physical_id"] for row in await rows.fetch_all(db, statement)}
-    others = [
+    async with context.service.database.read() as db:
+        stack_network_ids = {row["physical_id"] for row in await rows.fetch_all(db, statement)}
+    unmanaged_ids = [
         name
         for name, candidate in networks.items()
-        if candidate["subnets"] and name not in of_stacks
+        if candidate["subnets"] and name not in stack_network_ids
     ]
-    if len(others) > 1:
+    if len(unmanaged_ids) > 1:
         names = ", ".join(
-            sorted(networks[network_id]["name"] or network_id for network_id in others)
+            sorted(networks[network_id]["name"] or network_id for network_id in unmanaged_ids)
         )
         text = f"no subnet is specified, and several networks could be the default VPC: {names}"
         raise Refused("NoDefaultVpc", text)
-    return others[0] if others else None
+    return unmanaged_ids[0] if unmanaged_ids else None
 
 
 class RouteTable(ResourceType):
@@ -250,13 +250,13 @@ class RouteTable(ResourceType):
     properties: ClassVar = {"VpcId": Property(required=True, change=REPLACE), "Tags": TAGS}
     attributes: ClassVar = {"RouteTableId": ""}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Record the VPC's router and return the row's ID."""
-        task.data["router"] = await router_of(task, task.properties["VpcId"])
-        return str(task.row["id"])
+        context.data["router"] = await router_of(context, context.properties["VpcId"])
+        return str(context.row["id"])
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
-        return {"RouteTableId": task.id}
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
+        return {"RouteTableId": context.id}
 
 
 class SubnetRouteTableAssociation(ResourceType):
@@ -270,19 +270,19 @@ class SubnetRouteTableAssociation(ResourceType):
         "RouteTableId": Property(required=True, change=IN_PLACE),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Check that the subnet and the route table belong to the same VPC."""
-        values = task.properties
-        subnet = await find_stack_resource(task, values["SubnetId"], SUBNET)
-        table = await find_stack_resource(task, values["RouteTableId"], TABLE)
+        values = context.properties
+        subnet = await find_stack_resource(context, values["SubnetId"], SUBNET)
+        table = await find_stack_resource(context, values["RouteTableId"], TABLE)
         if subnet["data"]["router"] != table["data"]["router"]:
             raise Refused("OtherVpc", "the route table and the subnet belong to different VPCs")
-        return str(task.row["id"])
+        return str(context.row["id"])
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Repeat the check of `create` for the new properties."""
         del changed
-        await self.create(task)
+        await self.create(context)
 
 
 class Route(ResourceType):
@@ -299,63 +299,63 @@ class Route(ResourceType):
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, requiring exactly one route target."""
         validated = super().validate_properties(values, location)
-        ways = ("GatewayId", "InstanceId", "NetworkInterfaceId")
-        if sum(validated[name] is not None for name in ways) != 1:
-            raise TemplateFault(f"exactly one of {', '.join(ways)} is required", location)
+        target_names = ("GatewayId", "InstanceId", "NetworkInterfaceId")
+        if sum(validated[name] is not None for name in target_names) != 1:
+            raise TemplateFault(f"exactly one of {', '.join(target_names)} is required", location)
         return validated
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Add an extra route to the router. A route to the internet gateway needs none."""
-        values = task.properties
-        router = (await find_stack_resource(task, values["RouteTableId"], TABLE))["data"]["router"]
+        values = context.properties
+        router = (await find_stack_resource(context, values["RouteTableId"], TABLE))["data"]["router"]
         if values["GatewayId"]:
-            await find_stack_resource(task, values["GatewayId"], GATEWAY)
+            await find_stack_resource(context, values["GatewayId"], GATEWAY)
             if values["DestinationCidrBlock"] not in {"0.0.0.0/0", "::/0"}:
                 text = (
                     "a route to a gateway must be a default route: set DestinationCidrBlock "
                     "to 0.0.0.0/0"
                 )
                 raise Refused("NotSupported", text)
-            return str(task.row["id"])
-        port = await port_of(task, values["InstanceId"], values["NetworkInterfaceId"])
-        hop = port["fixed_ips"][0]["ip_address"]
-        route = {"destination": values["DestinationCidrBlock"], "nexthop": hop}
+            return str(context.row["id"])
+        port = await port_of(context, values["InstanceId"], values["NetworkInterfaceId"])
+        next_hop = port["fixed_ips"][0]["ip_address"]
+        route = {"destination": values["DestinationCidrBlock"], "nexthop": next_hop}
         body = {"router": {"routes": [route]}}
-        await task.request("PUT", f"{BASE}/routers/{router}/add_extraroutes", body)
-        task.data |= {"router": router, "route": route}
-        return str(task.row["id"])
+        await context.request("PUT", f"{BASE}/routers/{router}/add_extraroutes", body)
+        context.data |= {"router": router, "route": route}
+        return str(context.row["id"])
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Point the route at its new target."""
         del changed
-        await self.remove(task)
-        task.data.pop("route", None)
-        await self.create(task)
+        await self.remove(context)
+        context.data.pop("route", None)
+        await self.create(context)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Remove the extra route from the router, if one was added."""
-        if "route" in task.data:
-            body = {"router": {"routes": [task.data["route"]]}}
-            path = f"{BASE}/routers/{task.data['router']}/remove_extraroutes"
-            await task.request("PUT", path, body)
+        if "route" in context.data:
+            body = {"router": {"routes": [context.data["route"]]}}
+            path = f"{BASE}/routers/{context.data['router']}/remove_extraroutes"
+            await context.request("PUT", path, body)
 
 
-async def port_of(task: ResourceContext, server: str | None, port: str | None) -> Row:
+async def port_of(context: ResourceContext, server: str | None, port: str | None) -> Row:
     """Return a port by ID, or else the server's first port. Raises NotFound."""
     if port:
-        port_body: Row = (await task.request("GET", f"{BASE}/ports/{quote(port, safe='')}"))["port"]
+        port_body: Row = (await context.request("GET", f"{BASE}/ports/{quote(port, safe='')}"))["port"]
         return port_body
     server_ports = (
-        await task.request("GET", f"{BASE}/ports?device_id={quote(str(server), safe='')}")
+        await context.request("GET", f"{BASE}/ports?device_id={quote(str(server), safe='')}")
     )["ports"]
     if not server_ports:
         raise NotFound("NotFound", f"the instance {str(server)[:80]} has no port")
     return dict(server_ports[0])
 
 
-async def network_of(task: ResourceContext, subnet: str) -> str:
+async def network_of(context: ResourceContext, subnet: str) -> str:
     """Return the ID of a subnet's network. Raises NotFound."""
-    response = await task.request("GET", f"{BASE}/subnets/{quote(subnet, safe='')}")
+    response = await context.request("GET", f"{BASE}/subnets/{quote(subnet, safe='')}")
     return str(response["subnet"]["network_id"])
 
 
@@ -388,18 +388,18 @@ class NetworkInterface(Translated):
             native_properties["value_specs"] = {"description": values["Description"]}
         return native_properties
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the port in the subnet's network."""
-        inside = self.native_context(task)
-        network = await network_of(task, task.properties["SubnetId"])
-        inside.properties = {**inside.properties, "network": network}
-        return await self.native.create(inside)
+        native_context = self.native_context(context)
+        network = await network_of(context, context.properties["SubnetId"])
+        native_context.properties = {**native_context.properties, "network": network}
+        return await self.native.create(native_context)
 
     def map_attributes(
-        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+        self, context: ResourceContext, native_attributes: Mapping[str, Any]
     ) -> dict[str, Any]:
         address = native_attributes["fixed_ips"][0]["ip_address"]
-        return {"Id": task.id, "PrimaryPrivateIpAddress": address, "PrivateIpAddress": address}
+        return {"Id": context.id, "PrimaryPrivateIpAddress": address, "PrivateIpAddress": address}
 
 
 class Eip(ResourceType):
@@ -412,35 +412,35 @@ class Eip(ResourceType):
     }
     attributes: ClassVar = {"AllocationId": "", "PublicIp": ""}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Allocate a floating IP, associating it with an instance if one is given."""
-        body = {"floating_network_id": await external_network(task)}
-        if server := task.properties["InstanceId"]:
-            body["port_id"] = (await port_of(task, server, None))["id"]
+        body = {"floating_network_id": await external_network(context)}
+        if server := context.properties["InstanceId"]:
+            body["port_id"] = (await port_of(context, server, None))["id"]
         request_body = {"floatingip": body}
         return str(
-            (await task.request("POST", f"{BASE}/floatingips", request_body))["floatingip"]["id"]
+            (await context.request("POST", f"{BASE}/floatingips", request_body))["floatingip"]["id"]
         )
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the floating IP's association and tags."""
         if "InstanceId" in changed:
             server = changed["InstanceId"]
-            port = (await port_of(task, server, None))["id"] if server else None
+            port = (await port_of(context, server, None))["id"] if server else None
             body = {"floatingip": {"port_id": port}}
-            await task.request("PUT", f"{BASE}/floatingips/{task.id}", body)
+            await context.request("PUT", f"{BASE}/floatingips/{context.id}", body)
         if "Tags" in changed:
-            tags = {"tags": name_and_tags(task.properties)["tags"]}
-            await task.request("PUT", f"{BASE}/floatingips/{task.id}/tags", tags)
+            tags = {"tags": name_and_tags(context.properties)["tags"]}
+            await context.request("PUT", f"{BASE}/floatingips/{context.id}/tags", tags)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Release the floating IP."""
-        await task.request("DELETE", f"{BASE}/floatingips/{task.id}")
+        await context.request("DELETE", f"{BASE}/floatingips/{context.id}")
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the floating IP's ID and address."""
-        response = await task.request("GET", f"{BASE}/floatingips/{task.id}")
-        return {"AllocationId": task.id, "PublicIp": response["floatingip"]["floating_ip_address"]}
+        response = await context.request("GET", f"{BASE}/floatingips/{context.id}")
+        return {"AllocationId": context.id, "PublicIp": response["floatingip"]["floating_ip_address"]}
 
     def reference(self, row: Row) -> Any:
         """Return the IP address."""
@@ -458,36 +458,36 @@ class EipAssociation(ResourceType):
         "NetworkInterfaceId": Property(change=IN_PLACE),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Associate the floating IP with the instance or interface."""
-        values = task.properties
-        address = values["AllocationId"] or await self._floating_ip_id(task)
-        port = await port_of(task, values["InstanceId"], values["NetworkInterfaceId"])
+        values = context.properties
+        address = values["AllocationId"] or await self._floating_ip_id(context)
+        port = await port_of(context, values["InstanceId"], values["NetworkInterfaceId"])
         body = {"floatingip": {"port_id": port["id"]}}
-        await task.request("PUT", f"{BASE}/floatingips/{quote(address, safe='')}", body)
-        task.data |= {"address": address, "port": port["id"]}
-        return str(task.row["id"])
+        await context.request("PUT", f"{BASE}/floatingips/{quote(address, safe='')}", body)
+        context.data |= {"address": address, "port": port["id"]}
+        return str(context.row["id"])
 
-    async def _floating_ip_id(self, task: ResourceContext) -> str:
-        address = task.properties["EIP"]
+    async def _floating_ip_id(self, context: ResourceContext) -> str:
+        address = context.properties["EIP"]
         path = f"{BASE}/floatingips?floating_ip_address={quote(str(address), safe='')}"
-        matches = (await task.request("GET", path))["floatingips"] if address else []
+        matches = (await context.request("GET", path))["floatingips"] if address else []
         if not matches:
             raise NotFound("NotFound", f"there is no address {str(address)[:80]}")
         return str(matches[0]["id"])
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Associate the requested address and port, and disassociate a previous address."""
         if changed.keys() & {"AllocationId", "EIP"}:
             with contextlib.suppress(NotFound):  # The previous address was already released.
-                await self.remove(task)
-        await self.create(task)
+                await self.remove(context)
+        await self.create(context)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Disassociate the floating IP if it still points to this port."""
-        path = f"{BASE}/floatingips/{task.data['address']}"
-        if (await task.request("GET", path))["floatingip"]["port_id"] == task.data["port"]:
-            await task.request("PUT", path, {"floatingip": {"port_id": None}})
+        path = f"{BASE}/floatingips/{context.data['address']}"
+        if (await context.request("GET", path))["floatingip"]["port_id"] == context.data["port"]:
+            await context.request("PUT", path, {"floatingip": {"port_id": None}})
 
 
 KINDS: dict[str, ResourceType] = {

@@ -58,9 +58,9 @@ class LaunchConfiguration(ResourceType):
         **not_implemented("InstanceId", "KernelId", "RamDiskId"),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Return the row's ID. The properties are read when an instance is created."""
-        return str(task.row["id"])
+        return str(context.row["id"])
 
 
 class Member(Instance):
@@ -95,11 +95,11 @@ class Member(Instance):
         """Return the launch properties, unless the group has a rolling update policy."""
         return () if after.get("RollingUpdate") else LAUNCH_ONLY
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the instance from its launch configuration."""
-        values = task.properties
-        configuration = await find_stack_resource(task, values["LaunchConfigurationName"], LAUNCH)
-        task.row = {**task.row, "metadata": configuration["metadata"]}
+        values = context.properties
+        configuration = await find_stack_resource(context, values["LaunchConfigurationName"], LAUNCH)
+        context.row = {**context.row, "metadata": configuration["metadata"]}
         launch = configuration["properties"]
         instance_properties: dict[str, Any] = {name: launch[name] for name in LAUNCH_PROPERTIES}
         for tag in values["Tags"]:
@@ -108,7 +108,7 @@ class Member(Instance):
             {name: tag[name] for name in ("Key", "Value")} for tag in values["Tags"]
         ]
         if subnets := values["SubnetIds"]:
-            interface = {"SubnetId": subnets[as_integer(task.row["name"], "name") % len(subnets)]}
+            interface = {"SubnetId": subnets[as_integer(context.row["name"], "name") % len(subnets)]}
             for name, interface_key in (
                 ("AssociatePublicIpAddress", "AssociatePublicIpAddress"),
                 ("SecurityGroups", "GroupSet"),
@@ -118,12 +118,12 @@ class Member(Instance):
             instance_properties["NetworkInterfaces"] = [interface]
         else:
             instance_properties["SecurityGroups"] = launch["SecurityGroups"]
-        task.properties = Instance().validate_properties(instance_properties, "Properties")
-        return await super().create(task)
+        context.properties = Instance().validate_properties(instance_properties, "Properties")
+        return await super().create(context)
 
-    async def release_for_replacement(self, task: ResourceContext) -> bool:
+    async def release_for_replacement(self, context: ResourceContext) -> bool:
         """Return True, because a member holds no ports or addresses from its template."""
-        del task
+        del context
         return True
 
 
@@ -132,16 +132,16 @@ class Instances(AutoScalingGroup):
 
     attributes: ClassVar = {"InstanceList": "the comma-separated IP addresses of the instances"}
 
-    async def fetch(self, task: ResourceContext) -> dict[str, Any]:
+    async def fetch(self, context: ResourceContext) -> dict[str, Any]:
         """Return the resource data entry that defines new members. Raises NotFound."""
-        definition = task.properties["resource"]
+        definition = context.properties["resource"]
         properties = definition["properties"]
-        member_type = _mapped_member_type(task)
+        member_type = _mapped_member_type(context)
         if member_type is None:
-            rolling = {"RollingUpdate": True} if ROLLING in self.policy(task) else {}
+            rolling = {"RollingUpdate": True} if ROLLING in self.policy(context) else {}
             return {MEMBER_DEFINITION: {**definition, "properties": properties | rolling}}
         configuration = await find_stack_resource(
-            task, properties["LaunchConfigurationName"], LAUNCH
+            context, properties["LaunchConfigurationName"], LAUNCH
         )
         launch = {**configuration["properties"], "Tags": properties["Tags"]}
         if subnets := properties.get("SubnetIds"):
@@ -153,37 +153,37 @@ class Instances(AutoScalingGroup):
         }
         return {MEMBER_DEFINITION: member}
 
-    async def prepare(self, task: ResourceContext) -> None:
+    async def prepare(self, context: ResourceContext) -> None:
         """Resolve the member definition, then validate the nested stack."""
-        task.data |= await self.fetch(task)
-        await super().prepare(task)
+        context.data |= await self.fetch(context)
+        await super().prepare(context)
 
-    async def plan(self, task: ResourceContext) -> None:
+    async def plan(self, context: ResourceContext) -> None:
         """Resolve the member definition, and pin the members that the update must not change."""
-        task.data |= await self.fetch(task)
-        task.data[PINNED] = {}
-        definition = task.data[MEMBER_DEFINITION]
-        if definition["type"] != MEMBER and ROLLING not in self.policy(task):
-            members = (await self.nested_stack(task))["definition"]["template"]["resources"]
-            task.data[PINNED] = {
+        context.data |= await self.fetch(context)
+        context.data[PINNED] = {}
+        definition = context.data[MEMBER_DEFINITION]
+        if definition["type"] != MEMBER and ROLLING not in self.policy(context):
+            members = (await self.nested_stack(context))["definition"]["template"]["resources"]
+            context.data[PINNED] = {
                 name: _with_tags_of(definition, member)
                 for name, member in members.items()
                 if member["type"] == definition["type"]
             }
-        await super().plan(task)
+        await super().plan(context)
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the group's attributes, including its instances' addresses."""
-        group_attributes = await super().get_attributes(task)
+        group_attributes = await super().get_attributes(context)
         addresses = [member.get("PublicIp", "") for member in group_attributes[MEMBERS].values()]
         return {**group_attributes, "InstanceList": ",".join(addresses)}
 
 
-def _mapped_member_type(task: ResourceContext) -> str | None:
+def _mapped_member_type(context: ResourceContext) -> str | None:
     """Return the member type if the resource registry overrides it, otherwise None."""
-    environment = stacks.load_definition(task.stack["definition"]).environment
+    environment = stacks.load_definition(context.stack["definition"]).environment
     nested = Environment(
-        resource_registry=environment.for_nested_stack(task.row["name"], task.row["resolved_type"])
+        resource_registry=environment.for_nested_stack(context.row["name"], context.row["resolved_type"])
     )
     for name in (SCALED_RESOURCE, INSTANCE):
         if nested.type_of("0", name) not in {name, INSTANCE}:
@@ -298,9 +298,9 @@ class Policy(ScalingPolicy):
         }
         return super().validate_properties(native, location)
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the policy's signal URL as `AlarmUrl`."""
-        return {"AlarmUrl": self.url(task)}
+        return {"AlarmUrl": self.url(context)}
 
 
 KINDS: dict[str, ResourceType] = {

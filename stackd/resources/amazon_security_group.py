@@ -43,8 +43,8 @@ def rule_of(aws_rule: Mapping[str, Any], direction: str) -> dict[str, Any]:
         rule["description"] = aws_rule["Description"]
     # Heat uses the ingress names for both directions.
     names = (*REMOTE_GROUP_KEYS[direction], *REMOTE_GROUP_KEYS["ingress"])
-    if other := next((aws_rule[name] for name in names if aws_rule.get(name)), None):
-        rule["remote_group"] = other
+    if remote_group := next((aws_rule[name] for name in names if aws_rule.get(name)), None):
+        rule["remote_group"] = remote_group
     return rule
 
 
@@ -77,18 +77,18 @@ class SecurityGroup(Translated):
                     ),
                     direction,
                 )
-                if other := rule.pop("remote_group", None):
-                    rule |= {"remote_mode": "remote_group_id", "remote_group_id": other}
+                if remote_group := rule.pop("remote_group", None):
+                    rule |= {"remote_mode": "remote_group_id", "remote_group_id": remote_group}
                 rules.append(rule)
-        called = values["GroupName"] or name_and_tags(values).get("name")
+        group_name = values["GroupName"] or name_and_tags(values).get("name")
         native_properties = {"description": values["GroupDescription"], "rules": rules}
-        return native_properties | ({"name": called} if called else {})
+        return native_properties | ({"name": group_name} if group_name else {})
 
     def map_attributes(
-        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+        self, context: ResourceContext, native_attributes: Mapping[str, Any]
     ) -> dict[str, Any]:
         del native_attributes
-        return {"GroupId": task.id, "Id": task.id, "VpcId": task.properties["VpcId"] or ""}
+        return {"GroupId": context.id, "Id": context.id, "VpcId": context.properties["VpcId"] or ""}
 
 
 class SecurityGroupIngress(Translated):

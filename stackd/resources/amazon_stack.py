@@ -28,36 +28,36 @@ class AmazonStack(Nested):
         "TimeoutInMinutes": Property("integer", change=IN_PLACE),
     }
 
-    async def fetch(self, task: ResourceContext) -> dict[str, Any]:
+    async def fetch(self, context: ResourceContext) -> dict[str, Any]:
         """Return the template text, from the stack's files or from its URL."""
-        url = str(task.properties["TemplateURL"])
-        text = stacks.load_definition(task.stack["definition"]).files.get(url)
+        url = str(context.properties["TemplateURL"])
+        text = stacks.load_definition(context.stack["definition"]).files.get(url)
         if text is None:
-            text = await sources.text_at(task.service, task.stack, url)
+            text = await sources.text_at(context.service, context.stack, url)
         return {"template": text}
 
-    async def prepare(self, task: ResourceContext) -> None:
+    async def prepare(self, context: ResourceContext) -> None:
         """Fetch the template into the resource data."""
-        task.data |= await self.fetch(task)
+        context.data |= await self.fetch(context)
 
-    def timeout_min(self, task: ResourceContext) -> int | None:
+    def timeout_min(self, context: ResourceContext) -> int | None:
         """Return `TimeoutInMinutes`, or the inherited timeout if it is unset."""
-        return task.properties["TimeoutInMinutes"] or super().timeout_min(task)
+        return context.properties["TimeoutInMinutes"] or super().timeout_min(context)
 
-    def nested_definition(self, task: ResourceContext) -> StackDefinition:
+    def nested_definition(self, context: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition, moving the template out of the resource data."""
-        if "template" not in task.data:
+        if "template" not in context.data:
             raise TemplateFault("its template is not available until the resource is created")
-        template = load_document(task.data.pop("template"))
-        definition = self._build_definition(task, template, task.properties["Parameters"])
-        if task.properties["TemplateURL"] in stacks.load_definition(task.stack["definition"]).files:
+        template = load_document(context.data.pop("template"))
+        definition = self._build_definition(context, template, context.properties["Parameters"])
+        if context.properties["TemplateURL"] in stacks.load_definition(context.stack["definition"]).files:
             return definition
         # Any project member could have written that object.
         return msgspec.structs.replace(definition, admins=())
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the nested stack's outputs as `Outputs.NAME` attributes."""
-        nested_attributes = await super().get_attributes(task)
+        nested_attributes = await super().get_attributes(context)
         outputs = {f"Outputs.{name}": value for name, value in nested_attributes["outputs"].items()}
         failures = {
             f"Outputs.{name}": error for name, error in nested_attributes.get(FAILURES, {}).items()

@@ -22,11 +22,11 @@ from stackd.resources.base import (
 NAME_CHARS_MAX = 64
 
 
-async def _call_iam(task: ResourceContext, action: str, **parameters: str) -> Mapping[str, Any]:
+async def _call_iam(context: ResourceContext, action: str, **parameters: str) -> Mapping[str, Any]:
     """Call an IAM action. Raises NeedsAdmin, NotFound or Refused."""
-    await task.require_admin_rights()
-    return await task.service.iam(
-        task.stack["project_id"], task.stack["user_id"], action, parameters
+    await context.require_admin_rights()
+    return await context.service.iam(
+        context.stack["project_id"], context.stack["user_id"], action, parameters
     )
 
 
@@ -35,15 +35,15 @@ class IamResource(ResourceType):
 
     admin_only = True
 
-    async def adopt(self, task: ResourceContext) -> str:
+    async def adopt(self, context: ResourceContext) -> str:
         """Adopt the resource after verifying that it exists."""
-        await self.live_properties(task)
-        return task.id
+        await self.live_properties(context)
+        return context.id
 
-    async def act(self, task: ResourceContext, action: str) -> None:
+    async def act(self, context: ResourceContext, action: str) -> None:
         """Verify on a check action that the resource exists."""
         if action == CHECK:
-            await self.live_properties(task)
+            await self.live_properties(context)
 
 
 class User(IamResource):
@@ -56,27 +56,27 @@ class User(IamResource):
     }
     attributes: ClassVar = {"Arn": "The name that policies use."}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create a user without any permissions."""
-        generated_name = task.generated_name().encode("ascii", "ignore").decode().replace(" ", "")
-        name = task.properties["UserName"] or generated_name[-NAME_CHARS_MAX:]
-        await _call_iam(task, "CreateUser", UserName=name, Path=task.properties["Path"])
+        generated_name = context.generated_name().encode("ascii", "ignore").decode().replace(" ", "")
+        name = context.properties["UserName"] or generated_name[-NAME_CHARS_MAX:]
+        await _call_iam(context, "CreateUser", UserName=name, Path=context.properties["Path"])
         return str(name)
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
-        return {"Path": (await _call_iam(task, "GetUser", UserName=task.id))["User"]["Path"]}
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
+        return {"Path": (await _call_iam(context, "GetUser", UserName=context.id))["User"]["Path"]}
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the user's path."""
         del changed
-        await _call_iam(task, "UpdateUser", UserName=task.id, NewPath=task.properties["Path"])
+        await _call_iam(context, "UpdateUser", UserName=context.id, NewPath=context.properties["Path"])
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Delete the user. This fails if keys or policies were added outside the stack."""
-        await _call_iam(task, "DeleteUser", UserName=task.id)
+        await _call_iam(context, "DeleteUser", UserName=context.id)
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
-        return {"Arn": (await _call_iam(task, "GetUser", UserName=task.id))["User"]["Arn"]}
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
+        return {"Arn": (await _call_iam(context, "GetUser", UserName=context.id))["User"]["Arn"]}
 
 
 class AccessKey(IamResource):
@@ -89,37 +89,37 @@ class AccessKey(IamResource):
     }
     attributes: ClassVar = {"SecretAccessKey": "", "UserName": ""}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the key and store its secret, which IAM returns only once."""
-        user = task.properties["UserName"]
-        access_key = (await _call_iam(task, "CreateAccessKey", UserName=user))["AccessKey"]
-        task.data["key"] = access_key["SecretAccessKey"]
-        await self._set(task, access_key["AccessKeyId"])
+        user = context.properties["UserName"]
+        access_key = (await _call_iam(context, "CreateAccessKey", UserName=user))["AccessKey"]
+        context.data["key"] = access_key["SecretAccessKey"]
+        await self._set(context, access_key["AccessKeyId"])
         return str(access_key["AccessKeyId"])
 
-    async def _set(self, task: ResourceContext, key: str) -> None:
-        parameters = {name: task.properties[name] for name in ("UserName", "Status")}
-        await _call_iam(task, "UpdateAccessKey", AccessKeyId=key, **parameters)
+    async def _set(self, context: ResourceContext, key: str) -> None:
+        parameters = {name: context.properties[name] for name in ("UserName", "Status")}
+        await _call_iam(context, "UpdateAccessKey", AccessKeyId=key, **parameters)
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
-        response = await _call_iam(task, "ListAccessKeys", UserName=task.properties["UserName"])
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
+        response = await _call_iam(context, "ListAccessKeys", UserName=context.properties["UserName"])
         for key_metadata in response["AccessKeyMetadata"]:
-            if key_metadata["AccessKeyId"] == task.id:
+            if key_metadata["AccessKeyId"] == context.id:
                 return {"Status": key_metadata["Status"]}
-        raise NotFound("NotFound", f"there is no key {task.id}")
+        raise NotFound("NotFound", f"there is no key {context.id}")
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Activate or deactivate the key."""
         del changed
-        await self._set(task, task.id)
+        await self._set(context, context.id)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         await _call_iam(
-            task, "DeleteAccessKey", UserName=task.properties["UserName"], AccessKeyId=task.id
+            context, "DeleteAccessKey", UserName=context.properties["UserName"], AccessKeyId=context.id
         )
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
-        return {"SecretAccessKey": task.data.get("key"), "UserName": task.properties["UserName"]}
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
+        return {"SecretAccessKey": context.data.get("key"), "UserName": context.properties["UserName"]}
 
 
 ACCESS_KEY = "AWS::IAM::AccessKey"

@@ -205,17 +205,17 @@ class ResourceContext:
             with contextlib.suppress(NotFound):
                 await self.request("GET", f"{path.partition('?')[0]}/{name}", as_admin=as_admin)
                 return str(name)
-        sign = "&" if "?" in path else "?"
-        query_path = f"{path}{sign}name={quote(str(name), safe='')}"
+        separator = "&" if "?" in path else "?"
+        query_path = f"{path}{separator}name={quote(str(name), safe='')}"
         candidates = (await self.request("GET", query_path, as_admin=as_admin))[key]
-        fitting = [candidate["id"] for candidate in candidates if candidate["id"] == name] or [
+        matching_ids = [candidate["id"] for candidate in candidates if candidate["id"] == name] or [
             candidate["id"] for candidate in candidates if candidate.get("name") == name
         ]
-        if not fitting:
+        if not matching_ids:
             raise NotFound("NotFound", f"there is no {key[:-1]} {name}")
-        if len(fitting) > 1:
+        if len(matching_ids) > 1:
             raise Conflict("NoUniqueMatch", f"several {key} have the name {name}")
-        return str(fitting[0])
+        return str(matching_ids[0])
 
 
 def message_in(body: Any) -> str:
@@ -257,13 +257,13 @@ class ResourceType:
         """Validate properties against the given schemas. Raises TemplateFault."""
         if self.any_property:
             return dict(values)
-        usual = {
+        defaults = {
             name: schema.default
             for name, schema in schemas.items()
             if schema is not NOT_IMPLEMENTED
         }
         coerced = _coerce_map(schemas, values, location)
-        return usual | {name: value for name, value in coerced.items() if value is not None}
+        return defaults | {name: value for name, value in coerced.items() if value is not None}
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
         """Return the update behaviour of each changed property.
@@ -309,55 +309,55 @@ class ResourceType:
         del properties
         return False
 
-    async def prepare(self, task: ResourceContext) -> None:
+    async def prepare(self, context: ResourceContext) -> None:
         """Do slow work before `create`, outside any transaction, filling the resource data."""
 
-    async def fetch(self, task: ResourceContext) -> dict[str, Any]:
+    async def fetch(self, context: ResourceContext) -> dict[str, Any]:
         """Do slow work before an update or adoption, and return new resource data entries."""
-        del task
+        del context
         return {}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Start creating the resource and return its physical ID."""
-        return task.generated_name()
+        return context.generated_name()
 
-    async def adopt(self, task: ResourceContext) -> str:
+    async def adopt(self, context: ResourceContext) -> str:
         """Adopt an abandoned resource with its data and return its physical ID.
 
         Raises:
             NotFound: The resource does not exist.
         """
-        return task.id
+        return context.id
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once the resource is ready. Raises Refused if it never will be."""
-        del task
+        del context
         return True
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return the resource's current properties, as far as they can be read.
 
         Raises:
             NotFound: The resource no longer exists.
         """
-        del task
+        del context
         return {}
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Start updating the resource in place."""
 
-    async def release_for_replacement(self, task: ResourceContext) -> bool:
+    async def release_for_replacement(self, context: ResourceContext) -> bool:
         """Return True if the resource holds nothing that its replacement needs.
 
         Otherwise, start releasing those things and return False.
         """
-        del task
+        del context
         return True
 
-    async def release(self, task: ResourceContext) -> None:
+    async def release(self, context: ResourceContext) -> None:
         """Prepare a retained resource for removal from its stack. Raises NotFound if it is gone."""
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Start deleting the resource.
 
         Raises:
@@ -365,21 +365,21 @@ class ResourceType:
             Conflict: The resource is still in use.
         """
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True once the deletion is complete."""
-        del task
+        del context
         return True
 
-    async def act(self, task: ResourceContext, action: str) -> None:
+    async def act(self, context: ResourceContext, action: str) -> None:
         """Start checking, suspending or resuming the resource.
 
         Raises:
             Refused: The resource is unhealthy, or the action is impossible.
         """
 
-    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True once the action is complete. Raises Refused if it failed."""
-        del task, action
+        del context, action
         return True
 
     def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
@@ -391,21 +391,21 @@ class ResourceType:
         del data, payload
         raise Refused("NoSignal", "The resource does not support signals.")
 
-    async def read(self, db: Connection, task: ResourceContext) -> dict[str, Any]:
+    async def read(self, db: Connection, context: ResourceContext) -> dict[str, Any]:
         """Return the document that a guest reads from the resource's URL.
 
         Raises:
             NotFound: The type has no such document, which is the default.
         """
-        del db, task
+        del db, context
         raise NotFound("NotFound", "the resource has no document to read")
 
-    async def apply_signal(self, db: Connection, task: ResourceContext) -> None:
+    async def apply_signal(self, db: Connection, context: ResourceContext) -> None:
         """Act on a signal, in the transaction that records it."""
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the resource's attributes."""
-        del task
+        del context
         return {}
 
     def reference(self, row: Row) -> Any:
@@ -413,18 +413,18 @@ class ResourceType:
         return row["physical_id"]
 
 
-def _is_same(schema: Property | None, stored: Any, now: Any) -> bool:
+def _is_same(schema: Property | None, stored: Any, requested: Any) -> bool:
     """Return True if a stored value equals the new one under the current schema.
 
     An earlier schema may have stored the value's parts without coercion.
     """
-    if schema is not None and schema.change != IN_PLACE and is_empty(stored) and is_empty(now):
+    if schema is not None and schema.change != IN_PLACE and is_empty(stored) and is_empty(requested):
         return True
-    if stored != now and stored is not None and schema is not None and schema.parts:
+    if stored != requested and stored is not None and schema is not None and schema.parts:
         # A value that no longer validates counts as different.
         with contextlib.suppress(TemplateFault):
             stored = coerce_property(schema, stored, "")
-    return bool(stored == now)
+    return bool(stored == requested)
 
 
 def coerce_property(schema: Property, value: Any, location: str) -> Any:
@@ -440,7 +440,7 @@ def coerce_property(schema: Property, value: Any, location: str) -> Any:
         item = Property(
             "map" if schema.parts else "text", allowed=schema.allowed, parts=schema.parts
         )
-        return [coerce_property(item, part, f"{location}[{at}]") for at, part in enumerate(coerced)]
+        return [coerce_property(item, part, f"{location}[{index}]") for index, part in enumerate(coerced)]
     if coerced in schema.unsupported_values:
         raise TemplateFault(f"{coerced} is not supported", location, kind="NotSupported")
     if schema.allowed and coerced not in schema.allowed:

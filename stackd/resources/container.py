@@ -76,81 +76,81 @@ class Container(ResourceType):
             _check_line(validated[header], f"{location}.{header}")
         return validated
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Return the container's name. `check_create_complete` creates the container."""
-        task.data["mark"] = task.row["id"]
-        return str(task.properties["name"] or _generated_name(task))
+        context.data["mark"] = context.row["id"]
+        return str(context.properties["name"] or _generated_name(context))
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Record the metadata keys that the template dropped.
 
         `check_create_complete` removes these keys.
         """
         del changed
-        before = task.row["properties"].get("X-Container-Meta") or {}
-        task.data["dropped"] = sorted(before.keys() - task.properties["X-Container-Meta"].keys())
+        before = context.row["properties"].get("X-Container-Meta") or {}
+        context.data["dropped"] = sorted(before.keys() - context.properties["X-Container-Meta"].keys())
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Create or update the container.
 
         Raises:
             Refused: A container with this name exists and does not belong to this resource.
         """
-        head, values = await _request(task, "HEAD"), task.properties
-        headers = {f"X-Remove-Container-Meta-{key}": "x" for key in task.data.get("dropped", ())}
+        head, values = await _request(context, "HEAD"), context.properties
+        headers = {f"X-Remove-Container-Meta-{key}": "x" for key in context.data.get("dropped", ())}
         headers |= {
             f"{META}{name}": _line(value) for name, value in values["X-Container-Meta"].items()
         }
         headers |= {name: _line(values[name] or "") for name in ACLS}
-        headers[MARK] = task.data["mark"]
-        if head.status != 404 and _was_created_by_resource(task, head):
-            return (await _request(task, "POST", headers=headers)).status < 300
-        if head.status == 404 and task.row["action"] == ADOPT:
-            raise NotFound("NotFound", f"Cannot adopt container {task.id}: it does not exist.")
+        headers[MARK] = context.data["mark"]
+        if head.status != 404 and _was_created_by_resource(context, head):
+            return (await _request(context, "POST", headers=headers)).status < 300
+        if head.status == 404 and context.row["action"] == ADOPT:
+            raise NotFound("NotFound", f"Cannot adopt container {context.id}: it does not exist.")
         if head.status == 404:
             # If another client creates it first, the container belongs to that client.
             headers["If-None-Match"] = "*"
-            if (await _request(task, "PUT", headers=headers)).status == 201:
+            if (await _request(context, "PUT", headers=headers)).status == 201:
                 return True
-        raise Refused("Exists", f"container {task.id} already exists")
+        raise Refused("Exists", f"container {context.id} already exists")
 
-    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True. On a check action, raise Refused if the container is missing."""
-        if action == CHECK and (await _request(task, "HEAD")).status == 404:
-            raise Refused("Gone", f"there is no container {task.id}")
+        if action == CHECK and (await _request(context, "HEAD")).status == 404:
+            raise Refused("Gone", f"there is no container {context.id}")
         return True
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Raise NotFound if the container no longer exists."""
-        if (await _request(task, "HEAD")).status == 404:
-            raise NotFound("NotFound", f"there is no container {task.id}")
+        if (await _request(context, "HEAD")).status == 404:
+            raise NotFound("NotFound", f"there is no container {context.id}")
         return {}
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Delete the container, purging its objects first if `PurgeOnDelete` is set.
 
         Raises:
             Refused: The container is not empty and `PurgeOnDelete` is not set.
         """
-        head = await _request(task, "HEAD")
-        if head.status == 404 or not _was_created_by_resource(task, head):
+        head = await _request(context, "HEAD")
+        if head.status == 404 or not _was_created_by_resource(context, head):
             return True
-        if (await _request(task, "DELETE")).status != 409:
+        if (await _request(context, "DELETE")).status != 409:
             return True
-        if not task.properties["PurgeOnDelete"]:
-            raise Refused("NotEmpty", f"container {task.id} holds objects")
-        listing = (await _request(task, "GET", f"?format=json&limit={OBJECTS_MAX}")).json() or []
-        lines = [f"/{path_of(task.id)}/{quote(entry['name'], safe='')}" for entry in listing]
-        plain = {"Content-Type": "text/plain", "Accept": "application/json"}
-        store = task.service.containers
-        await store.request(task.stack, "POST", "?bulk-delete", "\n".join(lines).encode(), plain)
+        if not context.properties["PurgeOnDelete"]:
+            raise Refused("NotEmpty", f"container {context.id} holds objects")
+        listing = (await _request(context, "GET", f"?format=json&limit={OBJECTS_MAX}")).json() or []
+        lines = [f"/{path_of(context.id)}/{quote(entry['name'], safe='')}" for entry in listing]
+        headers = {"Content-Type": "text/plain", "Accept": "application/json"}
+        store = context.service.containers
+        await store.request(context.stack, "POST", "?bulk-delete", "\n".join(lines).encode(), headers)
         return False
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the container's URLs, usage and headers."""
-        url = task.service.containers.url
-        root = f"{url}/v1/{account_of(task.stack)}/{path_of(task.id)}"
-        head = (await _request(task, "HEAD")).headers
+        url = context.service.containers.url
+        root = f"{url}/v1/{account_of(context.stack)}/{path_of(context.id)}"
+        head = (await _request(context, "HEAD")).headers
         visible_headers = {
             name: value for name, value in head.items() if VISIBLE_HEADERS.fullmatch(name)
         }
@@ -164,27 +164,27 @@ class Container(ResourceType):
         }
 
 
-async def _request(task: ResourceContext, method: str, query: str = "", **more: Any) -> Reply:
-    path = path_of(task.id) + query
-    return await task.service.containers.request(task.stack, method, path, **more)
+async def _request(context: ResourceContext, method: str, query: str = "", **options: Any) -> Reply:
+    path = path_of(context.id) + query
+    return await context.service.containers.request(context.stack, method, path, **options)
 
 
-def _generated_name(task: ResourceContext) -> str:
+def _generated_name(context: ResourceContext) -> str:
     """Generate a name that is also valid in S3: up to 63 of a-z, 0-9 and hyphens."""
     name = (
-        f"{task.stack['name'][:24]}-{task.row['name'][:24]}-{task.row['id'].replace('-', '')[:12]}"
+        f"{context.stack['name'][:24]}-{context.row['name'][:24]}-{context.row['id'].replace('-', '')[:12]}"
     )
     return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")
 
 
-def _was_created_by_resource(task: ResourceContext, head: Reply) -> bool:
+def _was_created_by_resource(context: ResourceContext, head: Reply) -> bool:
     """Return True if the container belongs to this resource.
 
     It must have either the unique generated name or the resource's mark, which an adoption
     preserves.
     """
-    mark = task.data.get("mark")
-    return task.id == _generated_name(task) or (
+    mark = context.data.get("mark")
+    return context.id == _generated_name(context) or (
         mark is not None and head.headers.get(MARK.lower()) == mark
     )
 
@@ -239,9 +239,9 @@ class Bucket(Translated):
         return {"name": bucket}
 
     def map_attributes(
-        self, task: ResourceContext, native_attributes: Mapping[str, Any]
+        self, context: ResourceContext, native_attributes: Mapping[str, Any]
     ) -> dict[str, Any]:
-        return {"Arn": f"arn:aws:s3:::{task.id}", "DomainName": native_attributes["DomainName"]}
+        return {"Arn": f"arn:aws:s3:::{context.id}", "DomainName": native_attributes["DomainName"]}
 
 
 KINDS: Mapping[str, ResourceType] = {

@@ -54,89 +54,89 @@ class Deployment(Handle):
         software_deployments.STATUS_CODE: "the exit status of the deployment",
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the deployment for the agent's next poll."""
-        name = await super().create(task)
-        await self._deploy(task, stacks.CREATE)
+        name = await super().create(context)
+        await self._deploy(context, stacks.CREATE)
         return name
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Deploy the config again for the UPDATE action."""
         del changed
-        await self._deploy(task, stacks.UPDATE)
+        await self._deploy(context, stacks.UPDATE)
 
-    async def act(self, task: ResourceContext, action: str) -> None:
+    async def act(self, context: ResourceContext, action: str) -> None:
         """Deploy the config for this action, if the deployment handles it."""
-        await self._deploy(task, action)
+        await self._deploy(context, action)
 
-    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True once the agent has reported completion."""
         del action
-        return await self.check_create_complete(task)
+        return await self.check_create_complete(context)
 
-    async def _deploy(self, task: ResourceContext, action: str) -> None:
+    async def _deploy(self, context: ResourceContext, action: str) -> None:
         """Create a per-server copy of the config with all input values and deploy it.
 
         Raises:
             NotFound: The source config does not exist.
         """
-        values, table = task.properties, software_deployments.TABLE
-        async with task.service.database.write() as db:
-            source = await self._source(db, task)
+        values, table = context.properties, software_deployments.TABLE
+        async with context.service.database.write() as db:
+            source = await self._source(db, context)
             if action not in (software_deployments.actions_of(source) or values["actions"]):
                 return
-            config = software_configs.new_row(task.service, task.stack["project_id"], "")
+            config = software_configs.new_row(context.service, context.stack["project_id"], "")
             config |= {name: source[name] for name in ("group", "outputs", "options", "structured")}
-            config["name"] = values["name"] or source["name"] or task.generated_name()
+            config["name"] = values["name"] or source["name"] or context.generated_name()
             config["inputs"] = software_deployments.with_values(
                 source["inputs"], values["input_values"]
-            ) + self._builtin_inputs(task, action)
+            ) + self._builtin_inputs(context, action)
             config["config"] = self.text(source, config["inputs"], values)
             await rows.insert(db, software_configs.TABLE, config)
-            waits = values["signal_transport"] != NO_SIGNAL
+            expects_signal = values["signal_transport"] != NO_SIGNAL
             columns = {
                 "config_id": config["id"],
                 "action": action,
-                "status": "IN_PROGRESS" if waits else "COMPLETE",
+                "status": "IN_PROGRESS" if expects_signal else "COMPLETE",
                 "status_reason": "Deploy data available",
                 "input_values": values["input_values"],
-                "updated_us": task.service.now_us(),
+                "updated_us": context.service.now_us(),
             }
-            before = await rows.by_id(db, table, task.row["id"])
-            if before is None:
-                columns |= {"id": task.row["id"], "server_id": values["server"]}
+            existing = await rows.by_id(db, table, context.row["id"])
+            if existing is None:
+                columns |= {"id": context.row["id"], "server_id": values["server"]}
                 row = software_deployments.new_row(
-                    task.service, task.stack["project_id"], **columns
+                    context.service, context.stack["project_id"], **columns
                 )
                 await rows.insert(db, table, row)
             else:
-                await rows.update(db, table, before["id"], columns)
+                await rows.update(db, table, existing["id"], columns)
                 await rows.delete(
-                    db, software_configs.TABLE, software_configs.TABLE.c.id == before["config_id"]
+                    db, software_configs.TABLE, software_configs.TABLE.c.id == existing["config_id"]
                 )
 
-    async def _source(self, db: Connection, task: ResourceContext) -> Row:
+    async def _source(self, db: Connection, context: ResourceContext) -> Row:
         """Return the referenced software config, or an empty one if none is set."""
-        name = task.properties["config"]
+        name = context.properties["config"]
         if not name:
-            return software_configs.new_row(task.service, task.stack["project_id"], "")
+            return software_configs.new_row(context.service, context.stack["project_id"], "")
         config_row = await rows.by_id(db, software_configs.TABLE, name)
-        if config_row is None or config_row["project_id"] != task.stack["project_id"]:
+        if config_row is None or config_row["project_id"] != context.stack["project_id"]:
             raise NotFound("NotFound", f"Software config with id {name[:80]} not found")
         return config_row
 
-    def _builtin_inputs(self, task: ResourceContext, action: str) -> list[Row]:
+    def _builtin_inputs(self, context: ResourceContext, action: str) -> list[Row]:
         """Return the `deploy_*` inputs for the agent's hooks, including the signal URL."""
-        stack, properties = task.stack, task.properties
+        stack, properties = context.stack, context.properties
         values = {
             "deploy_server_id": properties["server"],
             "deploy_action": action,
             "deploy_stack_id": f"{stack['name']}/{stack['id']}",
-            "deploy_resource_name": task.row["name"],
+            "deploy_resource_name": context.row["name"],
             "deploy_signal_transport": properties["signal_transport"],
         }
         if properties["signal_transport"] != NO_SIGNAL:
-            values |= {"deploy_signal_id": self.url(task), "deploy_signal_verb": "POST"}
+            values |= {"deploy_signal_id": self.url(context), "deploy_signal_verb": "POST"}
         return [{"name": name, "type": "String", "value": value} for name, value in values.items()]
 
     def text(self, source: Row, inputs: list[Row], values: Mapping[str, Any]) -> str:
@@ -144,19 +144,19 @@ class Deployment(Handle):
         del inputs, values
         return str(source["config"])
 
-    async def _row(self, task: ResourceContext) -> Row | None:
-        async with task.service.database.read() as db:
-            return await rows.by_id(db, software_deployments.TABLE, task.row["id"])
+    async def _row(self, context: ResourceContext) -> Row | None:
+        async with context.service.database.read() as db:
+            return await rows.by_id(db, software_deployments.TABLE, context.row["id"])
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once the agent has reported success.
 
         Raises:
             Refused: The agent reported a failure, whose reason is in the message.
         """
-        row = await self._row(task)
+        row = await self._row(context)
         if row is None or (
-            row["action"] in stacks.STACK_ACTIONS and row["action"] != task.row["action"]
+            row["action"] in stacks.STACK_ACTIONS and row["action"] != context.row["action"]
         ):
             # The result of an earlier action, such as a suspend, does not apply to this one.
             return True
@@ -167,19 +167,19 @@ class Deployment(Handle):
     def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
         """Store the agent's result signal in the resource's data."""
         code = str(payload.get(software_deployments.STATUS_CODE) or 0)
-        words = "succeeded" if code == "0" else f"failed ({code})"
-        return {**data, "told": dict(payload)}, f"Signal: deployment {words}"
+        result_text = "succeeded" if code == "0" else f"failed ({code})"
+        return {**data, "told": dict(payload)}, f"Signal: deployment {result_text}"
 
-    async def apply_signal(self, db: Connection, task: ResourceContext) -> None:
+    async def apply_signal(self, db: Connection, context: ResourceContext) -> None:
         """Record the agent's result. A signal is ignored unless a deployment is pending."""
-        signal = task.data.pop("told")
-        await rows.update(db, stacks.RESOURCES, task.row["id"], {"data": task.data})
-        row = await rows.by_id(db, software_deployments.TABLE, task.row["id"])
+        signal = context.data.pop("told")
+        await rows.update(db, stacks.RESOURCES, context.row["id"], {"data": context.data})
+        row = await rows.by_id(db, software_deployments.TABLE, context.row["id"])
         if row is None or row["status"] != "IN_PROGRESS":
             return
         config = await rows.by_id(db, software_configs.TABLE, row["config_id"])
         columns = software_deployments.outcome((config or {}).get("outputs") or (), signal)
-        columns["updated_us"] = task.service.now_us()
+        columns["updated_us"] = context.service.now_us()
         await rows.update(db, software_deployments.TABLE, row["id"], columns)
 
     def preview_attributes(
@@ -191,29 +191,29 @@ class Deployment(Handle):
             return current_attributes
         return dict.fromkeys(current_attributes, UNKNOWN) | {LATER: True}
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the agent's output values by name, with None for omitted outputs."""
-        async with task.service.database.read() as db:
-            row = await rows.by_id(db, software_deployments.TABLE, task.row["id"])
+        async with context.service.database.read() as db:
+            row = await rows.by_id(db, software_deployments.TABLE, context.row["id"])
             config = await rows.by_id(db, software_configs.TABLE, row["config_id"]) if row else None
         outputs = [str(output.get("name")) for output in (config or {}).get("outputs") or ()]
         return dict.fromkeys((*self.attributes, *outputs)) | (row["output_values"] if row else {})
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Deploy the config for the DELETE action, if the deployment handles it."""
         # The source config is gone, so there is nothing to deploy.
         with contextlib.suppress(NotFound):
-            await self._deploy(task, stacks.DELETE)
+            await self._deploy(context, stacks.DELETE)
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Delete the deployment once the agent has finished or the server is gone."""
-        row = await self._row(task)
+        row = await self._row(context)
         if row is None:
             return True
-        is_asked = row["action"] == stacks.DELETE and await self._server_exists(task)
-        if is_asked and not await self.check_create_complete(task):
+        awaits_agent = row["action"] == stacks.DELETE and await self._server_exists(context)
+        if awaits_agent and not await self.check_create_complete(context):
             return False
-        async with task.service.database.write() as db:
+        async with context.service.database.write() as db:
             await rows.delete(
                 db, software_deployments.TABLE, software_deployments.TABLE.c.id == row["id"]
             )
@@ -222,9 +222,9 @@ class Deployment(Handle):
             )
         return True
 
-    async def _server_exists(self, task: ResourceContext) -> bool:
+    async def _server_exists(self, context: ResourceContext) -> bool:
         try:
-            await task.request("GET", f"{SERVERS}/{task.properties['server']}")
+            await context.request("GET", f"{SERVERS}/{context.properties['server']}")
         except NotFound:
             return False
         return True
@@ -256,12 +256,12 @@ class StructuredDeployment(Deployment):
             software_deployments.substitute_inputs(config, properties["input_key"], values)
         )
 
-    async def _source(self, db: Connection, task: ResourceContext) -> Row:
+    async def _source(self, db: Connection, context: ResourceContext) -> Row:
         """Return the referenced config, or an empty structured config if none is set."""
-        config_row = await super()._source(db, task)
+        config_row = await super()._source(db, context)
         return (
             config_row
-            if task.properties["config"]
+            if context.properties["config"]
             else {**config_row, "structured": True, "config": "{}"}
         )
 
@@ -280,22 +280,22 @@ class DeploymentGroup(ResourceGroup):
         "deploy_status_codes": "the value for each deployment, by server name",
     }
 
-    def resources(self, task: ResourceContext) -> dict[str, Any]:
+    def resources(self, context: ResourceContext) -> dict[str, Any]:
         """Return one deployment definition per server."""
-        values = {name: task.properties[name] for name in self.properties if name != "servers"}
+        values = {name: context.properties[name] for name in self.properties if name != "servers"}
         return {
             name: {"type": self.member, "properties": {**values, "server": server}}
-            for name, server in task.properties["servers"].items()
+            for name, server in context.properties["servers"].items()
         }
 
-    def examples(self, task: ResourceContext) -> dict[str, Any]:
+    def examples(self, context: ResourceContext) -> dict[str, Any]:
         """Return no examples, because members use the group's own properties."""
-        del task
+        del context
         return {}
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return each output as a map from member name to value."""
-        members = await self.member_rows(task)
+        members = await self.member_rows(context)
         names = {name for row in members for name in row["attributes"]}
         by_output = {
             name: {row["name"]: row["attributes"].get(name) for row in members} for name in names

@@ -84,9 +84,9 @@ class RandomString(ResourceType):
     }
     attributes: ClassVar = {"value": "the text"}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Generate a string of `length` with the minimum count from each character class."""
-        values = task.properties
+        values = context.properties
         size = values["length"]
         requirements = [
             (
@@ -102,15 +102,15 @@ class RandomString(ResourceType):
         requirements = requirements or [(CLASSES[values["sequence"] or "lettersdigits"], 1)]
         if not all(letters for letters, _ in requirements):
             raise Refused("Refused", "each entry of character_sequences needs a non-empty sequence")
-        if sum(least for _, least in requirements) > size:
+        if sum(minimum for _, minimum in requirements) > size:
             raise Refused(
                 "Refused", "length must not be smaller than the sum of the character class minimums"
             )
-        random = task.service.env
+        random = context.service.env
         chosen = [
             character
-            for letters, least in requirements
-            for _ in range(least)
+            for letters, minimum in requirements
+            for _ in range(minimum)
             for character in self._random_character(random, letters)
         ]
         alphabet = "".join(letters for letters, _ in requirements)
@@ -120,15 +120,15 @@ class RandomString(ResourceType):
             for character in self._random_character(random, alphabet)
         ]
         order = sorted(range(size), key=lambda _: random.random_bytes(8))
-        task.data["value"] = "".join(chosen[at] for at in order)
-        return task.generated_name()
+        context.data["value"] = "".join(chosen[index] for index in order)
+        return context.generated_name()
 
     def _random_character(self, env: Env, letters: str) -> str:
         return letters[int.from_bytes(env.random_bytes(8), "big") % len(letters)]
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the generated string as `value`."""
-        return {"value": task.data["value"]}
+        return {"value": context.data["value"]}
 
     def reference(self, row: Row) -> Any:
         """Return the generated string."""
@@ -157,9 +157,9 @@ class Value(ResourceType):
         del current_attributes, changed
         return {"value": after["value"]}
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the `value` property."""
-        return {"value": task.properties["value"]}
+        return {"value": context.properties["value"]}
 
 
 class SoftwareConfig(ResourceType):
@@ -180,36 +180,36 @@ class SoftwareConfig(ResourceType):
         """Return the config text that guests receive."""
         return str(values["config"])
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Insert the software config row."""
-        values = task.properties
+        values = context.properties
         parts = {name: values.get(name) for name in ("inputs", "outputs", "options")}
         config_row = software_configs.new_row(
-            task.service, task.stack["project_id"], task.generated_name()
+            context.service, context.stack["project_id"], context.generated_name()
         )
         config_row |= {name: value for name, value in parts.items() if value is not None}
         config_row |= {"config": self.text(values), "group": values.get("group") or self.group}
         config_row["structured"] = self.structured
-        async with task.service.database.write() as db:
+        async with context.service.database.write() as db:
             await software_configs.insert(db, config_row)
         return str(config_row["id"])
 
-    async def adopt(self, task: ResourceContext) -> str:
+    async def adopt(self, context: ResourceContext) -> str:
         """Insert a new copy of the config, because the original may be in use."""
-        return await self.create(task)
+        return await self.create(context)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Delete the software config row."""
-        async with task.service.database.write() as db:
-            table, project_id = software_configs.TABLE, task.stack["project_id"]
+        async with context.service.database.write() as db:
+            table, project_id = software_configs.TABLE, context.stack["project_id"]
             if not await rows.delete(
-                db, table, table.c.id == task.id, table.c.project_id == project_id
+                db, table, table.c.id == context.id, table.c.project_id == project_id
             ):
                 raise NotFound("NotFound", "the software config no longer exists")
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the config text."""
-        return {"config": self.text(task.properties)}
+        return {"config": self.text(context.properties)}
 
 
 class StructuredConfig(SoftwareConfig):
@@ -225,9 +225,9 @@ class StructuredConfig(SoftwareConfig):
         """Return the config serialized as JSON."""
         return software_deployments.text_of(values["config"])
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the structured config."""
-        return {"config": task.properties["config"]}
+        return {"config": context.properties["config"]}
 
 
 class SoftwareComponent(SoftwareConfig):
@@ -253,9 +253,9 @@ class SoftwareComponent(SoftwareConfig):
         validated = super().validate_properties(values, location)
         if has_unknown(validated["configs"]):
             return validated
-        usual = {"actions": ["CREATE", "UPDATE"], "config": ""}
+        defaults = {"actions": ["CREATE", "UPDATE"], "config": ""}
         configs = [
-            usual | section(config, f"{location}.configs") for config in validated["configs"]
+            defaults | section(config, f"{location}.configs") for config in validated["configs"]
         ]
         for config in configs:
             check_scalar_list(config["actions"], f"{location}.configs.actions")
@@ -275,9 +275,9 @@ class SoftwareComponent(SoftwareConfig):
         """Return the configs serialized as JSON."""
         return software_deployments.text_of({"configs": values["configs"]})
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return all of the component's configs."""
-        document = {"configs": task.properties["configs"]}
+        document = {"configs": context.properties["configs"]}
         return {**document, "config": document}
 
 
@@ -299,30 +299,30 @@ class MultipartMime(SoftwareConfig):
         "group": Property(default="Heat::Ungrouped", change=REPLACE),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Assemble the MIME message, resolving parts that reference software configs."""
         parts = []
-        for part in task.properties["parts"]:
+        for part in context.properties["parts"]:
             config = str(part.get("config") or "")
-            async with task.service.database.read() as db:
+            async with context.service.database.read() as db:
                 config_row = (
                     await rows.by_id(db, software_configs.TABLE, config)
                     if len(config) == 36
                     else None
                 )
-            is_mine = (
-                config_row is not None and config_row["project_id"] == task.stack["project_id"]
+            is_in_project = (
+                config_row is not None and config_row["project_id"] == context.stack["project_id"]
             )
-            text = config_row["config"] if config_row is not None and is_mine else config
-            kind, name = str(part.get("subtype") or ""), str(part.get("filename") or "")
-            parts.append(user_data.Part(text, kind, name))
-        task.data["text"] = user_data.multipart_message(parts, task.row["id"].replace("-", ""))
-        task.properties = {**task.properties, "config": task.data["text"]}
-        return await super().create(task)
+            text = config_row["config"] if config_row is not None and is_in_project else config
+            subtype, name = str(part.get("subtype") or ""), str(part.get("filename") or "")
+            parts.append(user_data.Part(text, subtype, name))
+        context.data["text"] = user_data.multipart_message(parts, context.row["id"].replace("-", ""))
+        context.properties = {**context.properties, "config": context.data["text"]}
+        return await super().create(context)
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the assembled MIME message."""
-        return {"config": task.data["text"]}
+        return {"config": context.data["text"]}
 
 
 class TimedResource(ResourceType):
@@ -330,43 +330,43 @@ class TimedResource(ResourceType):
 
     only_waits = True
 
-    def wait_s(self, task: ResourceContext, action: str) -> float:
+    def wait_s(self, context: ResourceContext, action: str) -> float:
         """Return the wait in seconds for an upper-case `action`."""
         raise NotImplementedError
 
-    def _until_us(self, task: ResourceContext, action: str) -> int:
-        return task.service.now_us() + int(min(self.wait_s(task, action), WAIT_S_MAX) * 1e6)
+    def _until_us(self, context: ResourceContext, action: str) -> int:
+        return context.service.now_us() + int(min(self.wait_s(context, action), WAIT_S_MAX) * 1e6)
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Start the wait for CREATE."""
-        task.data["until_us"] = self._until_us(task, "CREATE")
-        return task.generated_name()
+        context.data["until_us"] = self._until_us(context, "CREATE")
+        return context.generated_name()
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once the wait is over."""
-        return bool(task.service.now_us() >= task.data["until_us"])
+        return bool(context.service.now_us() >= context.data["until_us"])
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Start the wait for UPDATE."""
         del changed
-        task.data["until_us"] = self._until_us(task, "UPDATE")
+        context.data["until_us"] = self._until_us(context, "UPDATE")
 
-    async def act(self, task: ResourceContext, action: str) -> None:
+    async def act(self, context: ResourceContext, action: str) -> None:
         """Start the wait for a stack action."""
-        task.data["until_us"] = self._until_us(task, action)
+        context.data["until_us"] = self._until_us(context, action)
 
-    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True once the wait is over."""
         del action
-        return bool(task.service.now_us() >= task.data["until_us"])
+        return bool(context.service.now_us() >= context.data["until_us"])
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Start the wait for DELETE."""
-        task.data.setdefault("gone_us", self._until_us(task, "DELETE"))
+        context.data.setdefault("gone_us", self._until_us(context, "DELETE"))
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True once the wait for DELETE is over."""
-        return bool(task.service.now_us() >= task.data["gone_us"])
+        return bool(context.service.now_us() >= context.data["gone_us"])
 
 
 class Delay(TimedResource):
@@ -386,14 +386,14 @@ class Delay(TimedResource):
         ),
     }
 
-    def wait_s(self, task: ResourceContext, action: str) -> float:
+    def wait_s(self, context: ResourceContext, action: str) -> float:
         """Return `min_wait` plus random jitter, or 0 for actions without a delay."""
-        values = task.properties
+        values = context.properties
         if action not in values["actions"]:
             return 0
-        chance = int.from_bytes(task.service.env.random_bytes(4), "big") / 2**32
+        fraction = int.from_bytes(context.service.env.random_bytes(4), "big") / 2**32
         return float(
-            values["min_wait"] + values["max_jitter"] * values["jitter_multiplier"] * chance
+            values["min_wait"] + values["max_jitter"] * values["jitter_multiplier"] * fraction
         )
 
 
@@ -423,9 +423,9 @@ class TestResource(TimedResource):
             return dict.fromkeys(changes, REPLACE)
         return changes
 
-    def wait_s(self, task: ResourceContext, action: str) -> float:
+    def wait_s(self, context: ResourceContext, action: str) -> float:
         """Return the configured wait for an action."""
-        values = task.properties
+        values = context.properties
         seconds = values["action_wait_secs"].get(action.lower(), values["wait_secs"]) or 0
         try:
             return float(coerce_property(Property("number"), seconds, ""))
@@ -433,26 +433,26 @@ class TestResource(TimedResource):
             text = "action_wait_secs is not of the form {action: seconds}"
             raise TemplateFault(text) from None
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True after the wait, or raise Refused if `fail` is set."""
-        if not await super().check_create_complete(task):
+        if not await super().check_create_complete(context):
             return False
-        if task.properties["fail"]:
-            raise Refused("ValueError", f"Test Resource failed {task.row['name']}")
+        if context.properties["fail"]:
+            raise Refused("ValueError", f"Test Resource failed {context.row['name']}")
         return True
 
     def preview_attributes(
         self, current_attributes: Row, after: Mapping[str, Any], changed: Collection[str]
     ) -> Row:
         del changed
-        more = after["attributes"]
-        if more is UNKNOWN:
+        extra_attributes = after["attributes"]
+        if extra_attributes is UNKNOWN:
             return dict.fromkeys(current_attributes, UNKNOWN)
-        return {"output": after["value"], **more}
+        return {"output": after["value"], **extra_attributes}
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the value as `output`, plus the configured attributes."""
-        return {"output": task.properties["value"], **task.properties["attributes"]}
+        return {"output": context.properties["value"], **context.properties["attributes"]}
 
 
 KINDS: dict[str, ResourceType] = {

@@ -38,20 +38,20 @@ class IdentityResource(RestResource):
     omitted_properties: ClassVar = frozenset({"roles", "groups"})
     attribute_fields: ClassVar = {"enabled_flag": "enabled"}
 
-    async def resolve_id(self, task: ResourceContext, noun: str, name: Any) -> str:
+    async def resolve_id(self, context: ResourceContext, object_type: str, name: Any) -> str:
         """Resolve a Keystone object's name or ID to its ID. Raises NotFound."""
-        return await task.find(f"{BASE}/{noun}s", f"{noun}s", name, as_admin=True)
+        return await context.find(f"{BASE}/{object_type}s", f"{object_type}s", name, as_admin=True)
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, resolving domain and project names to IDs."""
-        fields = await super().body(task, properties)
-        for name, noun in (
+        fields = await super().body(context, properties)
+        for name, object_type in (
             ("domain_id", "domain"),
             ("parent_id", "project"),
             ("default_project_id", "project"),
         ):
             if name in fields:
-                fields[name] = await self.resolve_id(task, noun, fields[name])
+                fields[name] = await self.resolve_id(context, object_type, fields[name])
         return fields
 
 
@@ -62,10 +62,10 @@ class Domain(IdentityResource):
     properties: ClassVar = {"name": TEXT, "description": DESCRIPTION, "enabled": ENABLED}
     attributes: ClassVar = service_attributes("name", "description", "enabled_flag")
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Disable and then delete the domain, because an enabled one cannot be deleted."""
-        await self.request(task, "PATCH", f"{self.path}/{task.id}", {"domain": {"enabled": False}})
-        await super().remove(task)
+        await self.request(context, "PATCH", f"{self.path}/{context.id}", {"domain": {"enabled": False}})
+        await super().remove(context)
 
 
 class Project(IdentityResource):
@@ -134,11 +134,11 @@ class Endpoint(IdentityResource):
         "enabled": ENABLED,
     }
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, resolving the service name to an ID."""
-        fields = await super().body(task, properties)
+        fields = await super().body(context, properties)
         if "service_id" in fields:
-            fields["service_id"] = await self.resolve_id(task, "service", fields["service_id"])
+            fields["service_id"] = await self.resolve_id(context, "service", fields["service_id"])
         return fields
 
 
@@ -159,7 +159,7 @@ class RoleAssignee(IdentityResource):
         return validated
 
     async def links(
-        self, task: ResourceContext, holder_id: str, values: Mapping[str, Any]
+        self, context: ResourceContext, assignee_id: str, values: Mapping[str, Any]
     ) -> set[str]:
         """Return the API paths of the requested role assignments and group memberships.
 
@@ -168,35 +168,35 @@ class RoleAssignee(IdentityResource):
         """
         paths = set()
         for assignment in values.get("roles") or ():
-            noun = "project" if assignment.get("project") else "domain"
-            target = await self.resolve_id(task, noun, assignment.get(noun, ""))
-            role = await self.resolve_id(task, "role", assignment["role"])
-            paths.add(f"{noun}s/{target}/{self.singular}s/{holder_id}/roles/{role}")
+            object_type = "project" if assignment.get("project") else "domain"
+            target = await self.resolve_id(context, object_type, assignment.get(object_type, ""))
+            role = await self.resolve_id(context, "role", assignment["role"])
+            paths.add(f"{object_type}s/{target}/{self.singular}s/{assignee_id}/roles/{role}")
         for name in values.get("groups") or ():
-            paths.add(f"groups/{await self.resolve_id(task, 'group', name)}/users/{holder_id}")
+            paths.add(f"groups/{await self.resolve_id(context, 'group', name)}/users/{assignee_id}")
         return paths
 
-    async def link(self, task: ResourceContext, holder_id: str, values: Mapping[str, Any]) -> None:
+    async def link(self, context: ResourceContext, assignee_id: str, values: Mapping[str, Any]) -> None:
         """Add the requested assignments and memberships, and remove earlier ones."""
-        before, after = set(task.data.get("links", ())), await self.links(task, holder_id, values)
+        before, after = set(context.data.get("links", ())), await self.links(context, assignee_id, values)
         for path in sorted(after - before):
-            await self.request(task, "PUT", f"{BASE}/{path}")
+            await self.request(context, "PUT", f"{BASE}/{path}")
         for path in sorted(before - after):
             # The assignment may have been deleted with its project.
             with contextlib.suppress(NotFound):
-                await self.request(task, "DELETE", f"{BASE}/{path}")
-        task.data["links"] = sorted(after)
+                await self.request(context, "DELETE", f"{BASE}/{path}")
+        context.data["links"] = sorted(after)
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the object with its roles and group memberships."""
-        holder_id = await super().create(task)
-        await self.link(task, holder_id, task.properties)
-        return holder_id
+        assignee_id = await super().create(context)
+        await self.link(context, assignee_id, context.properties)
+        return assignee_id
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the object with its roles and group memberships."""
-        await super().update(task, changed)
-        await self.link(task, task.id, task.properties)
+        await super().update(context, changed)
+        await self.link(context, context.id, context.properties)
 
 
 class Group(RoleAssignee):
@@ -241,24 +241,24 @@ class UserRoles(RoleAssignee):
         "roles": ROLES,
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Assign the roles."""
-        holder_id = await self.resolve_id(task, self.singular, task.properties[self.singular])
-        await self.link(task, holder_id, task.properties)
-        return holder_id
+        assignee_id = await self.resolve_id(context, self.singular, context.properties[self.singular])
+        await self.link(context, assignee_id, context.properties)
+        return assignee_id
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Add and remove role assignments to match the properties."""
         del changed
-        await self.link(task, task.id, task.properties)
+        await self.link(context, context.id, context.properties)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Remove all role assignments, leaving the user or group in place."""
-        await self.link(task, task.id, {})
+        await self.link(context, context.id, {})
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True, because assignments are removed immediately."""
-        del task
+        del context
         return True
 
 

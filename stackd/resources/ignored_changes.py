@@ -19,12 +19,12 @@ from stackd.template.resolver import has_unknown
 IN_EFFECT = "in_effect"
 
 
-def record(task: ResourceContext, kind: ResourceType, requested: Mapping[str, Any]) -> None:
+def record(context: ResourceContext, resource_type: ResourceType, requested: Mapping[str, Any]) -> None:
     """Store in the resource data which values stay in effect after an update to `requested`."""
-    in_effect = dict(task.data.pop(IN_EFFECT, {}))
-    ignored = kind.ignored(requested)
+    in_effect = dict(context.data.pop(IN_EFFECT, {}))
+    ignored = resource_type.ignored(requested)
     for name in {*ignored, *in_effect}:
-        stored = task.row["properties"].get(name)
+        stored = context.row["properties"].get(name)
         if stored == requested.get(name):
             continue
         if name in ignored:
@@ -32,7 +32,7 @@ def record(task: ResourceContext, kind: ResourceType, requested: Mapping[str, An
         else:
             del in_effect[name]
     if in_effect:
-        task.data[IN_EFFECT] = in_effect
+        context.data[IN_EFFECT] = in_effect
 
 
 def still_in_effect(row: Row, requested: Mapping[str, Any]) -> dict[str, Any]:

@@ -52,107 +52,107 @@ def _devices(volumes: Entries | None) -> dict[str, str | None]:
     return {str(volume.get("VolumeId")): volume.get("Device") for volume in volumes or ()}
 
 
-def plan_volumes(task: ResourceContext) -> None:
+def plan_volumes(context: ResourceContext) -> None:
     """Store in the resource data which volumes `sync_volumes` must attach and detach."""
-    requested = _devices(task.properties["Volumes"])
-    unfinished = task.data.get(VOLUME_PLAN, {}).get("detach", ())
-    previous = {*_devices(task.row["properties"]["Volumes"]), *unfinished}
-    task.data[VOLUME_PLAN] = {"attach": requested, "detach": sorted(previous - requested.keys())}
+    requested = _devices(context.properties["Volumes"])
+    unfinished = context.data.get(VOLUME_PLAN, {}).get("detach", ())
+    previous = {*_devices(context.row["properties"]["Volumes"]), *unfinished}
+    context.data[VOLUME_PLAN] = {"attach": requested, "detach": sorted(previous - requested.keys())}
 
 
-async def sync_volumes(task: ResourceContext) -> bool:
+async def sync_volumes(context: ResourceContext) -> bool:
     """Start the next step of the volume plan, and return True if it is complete.
 
     Raises:
         Refused: A volume does not exist or cannot be attached.
     """
-    plan = task.data.get(VOLUME_PLAN)
+    plan = context.data.get(VOLUME_PLAN)
     if plan is None:
         return True
-    path = f"{SERVERS}/{task.id}/os-volume_attachments"
+    path = f"{SERVERS}/{context.id}/os-volume_attachments"
     attached = {
-        entry["volumeId"] for entry in (await task.request("GET", path))["volumeAttachments"]
+        entry["volumeId"] for entry in (await context.request("GET", path))["volumeAttachments"]
     }
     for volume_id in attached.intersection(plan["detach"]):
-        if (await _volume(task, volume_id))["status"] == "in-use":
+        if (await _volume(context, volume_id))["status"] == "in-use":
             with contextlib.suppress(Conflict):  # The server is busy; the next pass retries.
-                await task.request("DELETE", f"{path}/{volume_id}", version=MULTIATTACH_VERSION)
+                await context.request("DELETE", f"{path}/{volume_id}", version=MULTIATTACH_VERSION)
         return False
     for volume_id, device in plan["attach"].items():
-        volume = await _volume(task, volume_id)
+        volume = await _volume(context, volume_id)
         if volume_id in attached:
             if volume["status"] in {"reserved", "attaching"}:
                 return False
             continue
         is_free = volume["status"] == "available" or volume["multiattach"]
-        if is_free or task.service.now_us() > task.row["updated_us"] + HANDOVER_US:
+        if is_free or context.service.now_us() > context.row["updated_us"] + HANDOVER_US:
             body = {"volumeId": volume_id} | ({"device": device} if device else {})
             with contextlib.suppress(Conflict):  # The server is busy; the next pass retries.
-                await task.request(
+                await context.request(
                     "POST", path, {"volumeAttachment": body}, version=MULTIATTACH_VERSION
                 )
         return False
     return True
 
 
-async def _volume(task: ResourceContext, volume_id: str) -> Row:
-    return dict((await task.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"])
+async def _volume(context: ResourceContext, volume_id: str) -> Row:
+    return dict((await context.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"])
 
 
-async def set_security_groups(task: ResourceContext, names: Sequence[str]) -> None:
+async def set_security_groups(context: ResourceContext, names: Sequence[str]) -> None:
     """Give all ports of the instance exactly these security groups (names or IDs)."""
-    requested = {await group(task, name) for name in names}
-    ports = (await task.request("GET", f"{NETWORKS}/ports?device_id={task.id}"))["ports"]
+    requested = {await group(context, name) for name in names}
+    ports = (await context.request("GET", f"{NETWORKS}/ports?device_id={context.id}"))["ports"]
     current = {group_id for port in ports for group_id in port["security_groups"]}
     for action, group_ids in (("add", requested), ("remove", current - requested)):
         for group_id in sorted(group_ids):
             body = {f"{action}SecurityGroup": {"name": group_id}}
-            await task.request("POST", f"{SERVERS}/{task.id}/action", body)
+            await context.request("POST", f"{SERVERS}/{context.id}/action", body)
 
 
-async def attached_interfaces(task: ResourceContext) -> list[Row]:
+async def attached_interfaces(context: ResourceContext) -> list[Row]:
     """Return the instance's interface attachments as the Compute API lists them."""
-    reply = await task.request("GET", f"{SERVERS}/{task.id}/os-interface")
+    reply = await context.request("GET", f"{SERVERS}/{context.id}/os-interface")
     return list(reply["interfaceAttachments"])
 
 
-async def update_port(task: ResourceContext, port_id: str, interface: Mapping[str, Any]) -> None:
+async def update_port(context: ResourceContext, port_id: str, interface: Mapping[str, Any]) -> None:
     """Apply `GroupSet` and `AssociatePublicIpAddress` to a port that the instance keeps."""
-    groups = [await group(task, name) for name in interface.get("GroupSet") or ["default"]]
-    await task.request("PUT", f"{NETWORKS}/ports/{port_id}", {"port": {"security_groups": groups}})
+    groups = [await group(context, name) for name in interface.get("GroupSet") or ["default"]]
+    await context.request("PUT", f"{NETWORKS}/ports/{port_id}", {"port": {"security_groups": groups}})
     is_public = str(interface.get("AssociatePublicIpAddress")).lower()
-    addresses = await _floating_ips(task, port_id)
+    addresses = await _floating_ips(context, port_id)
     if is_public == "true" and not addresses:
-        body = {"floating_network_id": await external_network(task), "port_id": port_id}
-        reply = await task.request("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
-        task.data["addresses"] = [*task.data["addresses"], reply["floatingip"]["id"]]
+        body = {"floating_network_id": await external_network(context), "port_id": port_id}
+        reply = await context.request("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
+        context.data["addresses"] = [*context.data["addresses"], reply["floatingip"]["id"]]
     elif is_public == "false":
-        await _release_instance_addresses(task, addresses)
+        await _release_instance_addresses(context, addresses)
 
 
 async def move_floating_ips(
-    task: ResourceContext, leaving: Sequence[str], ports: Sequence[str]
+    context: ResourceContext, old_ports: Sequence[str], ports: Sequence[str]
 ) -> None:
-    """Move Elastic IPs from the `leaving` ports to the first of `ports`.
+    """Move Elastic IPs from the `old_ports` ports to the first of `ports`.
 
     Public addresses that the instance allocated for those ports are released.
     """
-    for port_id in leaving:
-        addresses = await _floating_ips(task, port_id)
-        elastic = [address for address in addresses if address not in task.data["addresses"]]
-        await _release_instance_addresses(task, addresses)
+    for port_id in old_ports:
+        addresses = await _floating_ips(context, port_id)
+        elastic = [address for address in addresses if address not in context.data["addresses"]]
+        await _release_instance_addresses(context, addresses)
         for address in elastic if ports else ():
             body = {"floatingip": {"port_id": ports[0]}}
-            await task.request("PUT", f"{NETWORKS}/floatingips/{address}", body)
+            await context.request("PUT", f"{NETWORKS}/floatingips/{address}", body)
 
 
-async def _floating_ips(task: ResourceContext, port_id: str) -> list[str]:
-    reply = await task.request("GET", f"{NETWORKS}/floatingips?port_id={port_id}")
+async def _floating_ips(context: ResourceContext, port_id: str) -> list[str]:
+    reply = await context.request("GET", f"{NETWORKS}/floatingips?port_id={port_id}")
     return [address["id"] for address in reply["floatingips"]]
 
 
-async def _release_instance_addresses(task: ResourceContext, addresses: Sequence[str]) -> None:
-    for address in set(addresses).intersection(task.data["addresses"]):
+async def _release_instance_addresses(context: ResourceContext, addresses: Sequence[str]) -> None:
+    for address in set(addresses).intersection(context.data["addresses"]):
         with contextlib.suppress(NotFound):
-            await task.request("DELETE", f"{NETWORKS}/floatingips/{address}")
-    task.data["addresses"] = sorted(set(task.data["addresses"]) - set(addresses))
+            await context.request("DELETE", f"{NETWORKS}/floatingips/{address}")
+    context.data["addresses"] = sorted(set(context.data["addresses"]) - set(addresses))

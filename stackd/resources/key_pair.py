@@ -36,50 +36,50 @@ class KeyPair(RestResource):
         "private_key": "available if the key was generated and saved",
     }
 
-    async def prepare(self, task: ResourceContext) -> None:
+    async def prepare(self, context: ResourceContext) -> None:
         """Generate a key pair if the template provides no public key."""
-        if not task.properties["public_key"]:
-            make, now_s = keypairs.generate, task.service.now_us() // 1_000_000
-            if task.properties["type"] == CERTIFICATE:
+        if not context.properties["public_key"]:
+            generate, now_s = keypairs.generate, context.service.now_us() // 1_000_000
+            if context.properties["type"] == CERTIFICATE:
                 now = datetime.fromtimestamp(now_s, UTC)
-                make = partial(keypairs.generate_certificate, task.stack["user_id"], now)
-            pair = await task.service.env.offload(make)
-            task.data |= {"public_key": pair.public, "private_key": pair.private}
+                generate = partial(keypairs.generate_certificate, context.stack["user_id"], now)
+            pair = await context.service.env.offload(generate)
+            context.data |= {"public_key": pair.public, "private_key": pair.private}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the key pair and return its name, which serves as its ID."""
-        properties = task.properties
-        public = task.data.pop("public_key", properties["public_key"])
+        properties = context.properties
+        public = context.data.pop("public_key", properties["public_key"])
         if not properties["save_private_key"]:
-            task.data.pop("private_key", None)
+            context.data.pop("private_key", None)
         body = {
             "name": properties["name"],
             "public_key": public,
             "type": properties["type"] or "ssh",
         }
-        reply = await task.request("POST", self.path, {self.singular: body}, version=TYPED)
+        reply = await context.request("POST", self.path, {self.singular: body}, version=TYPED)
         key_pair = reply[self.singular]
-        task.data["user_id"] = task.stack["user_id"]
+        context.data["user_id"] = context.stack["user_id"]
         return str(key_pair["name"])
 
-    async def adopt(self, task: ResourceContext) -> str:
+    async def adopt(self, context: ResourceContext) -> str:
         """Adopt the key pair as the adopting user's, ignoring any supplied owner."""
-        task.data["user_id"] = task.stack["user_id"]
-        return await super().adopt(task)
+        context.data["user_id"] = context.stack["user_id"]
+        return await super().adopt(context)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Delete the key pair only if the current stack owner created it.
 
         A different owner may have an unrelated key pair with the same name.
         """
-        if task.data.get("user_id", task.stack["user_id"]) != task.stack["user_id"]:
+        if context.data.get("user_id", context.stack["user_id"]) != context.stack["user_id"]:
             raise NotFound("NotFound", "the key pair belongs to another user")
-        await super().remove(task)
+        await super().remove(context)
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the public key and, if it was saved, the private key."""
-        key_pair = await self.show(task)
+        key_pair = await self.show(context)
         return {
             "public_key": key_pair["public_key"],
-            "private_key": task.data.get("private_key", ""),
+            "private_key": context.data.get("private_key", ""),
         }

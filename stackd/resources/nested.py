@@ -72,161 +72,161 @@ class Nested(ResourceType):
 
     only_waits = any_attribute = True
 
-    def nested_definition(self, task: ResourceContext) -> StackDefinition:
+    def nested_definition(self, context: ResourceContext) -> StackDefinition:
         """Return the nested stack's definition. Raises TemplateFault."""
         raise NotImplementedError
 
-    def sample(self, task: ResourceContext) -> StackDefinition | None:
+    def sample(self, context: ResourceContext) -> StackDefinition | None:
         """Return the part of the definition that can be validated in advance, or None.
 
         Properties may be UNKNOWN. Raises Refused if they are invalid.
         """
-        del task
+        del context
         return None
 
-    async def prepare(self, task: ResourceContext) -> None:
+    async def prepare(self, context: ResourceContext) -> None:
         """Validate the nested template and its constraints. Raises TemplateFault."""
-        await custom_constraints.check(task, await task.service.offload(self._check, task))
+        await custom_constraints.check(context, await context.service.offload(self._check, context))
 
-    def _check(self, task: ResourceContext) -> ResolvedTemplate:
-        facts = {"name": task.generated_name(), "id": "", "project_id": task.stack["project_id"]}
+    def _check(self, context: ResourceContext) -> ResolvedTemplate:
+        placeholder_row = {"name": context.generated_name(), "id": "", "project_id": context.stack["project_id"]}
         return ResolvedTemplate(
-            self.nested_definition(task), stacks.pseudo_parameters(facts), evaluate=Expressions()
+            self.nested_definition(context), stacks.pseudo_parameters(placeholder_row), evaluate=Expressions()
         )
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Insert the nested stack in the parent's transaction and return its ID."""
-        owner = task.stack
-        await self._check_depth(task)
-        inner = stacks.new_row(
-            task.service,
-            task.generated_name(),
-            owner["project_id"],
-            owner["user_id"],
-            owner_id=owner["id"],
-            root_id=owner["root_id"],
-            timeout_min=self.timeout_min(task),
-            definition=msgspec.to_builtins(self.nested_definition(task)),
+        parent = context.stack
+        await self._check_depth(context)
+        nested = stacks.new_row(
+            context.service,
+            context.generated_name(),
+            parent["project_id"],
+            parent["user_id"],
+            owner_id=parent["id"],
+            root_id=parent["root_id"],
+            timeout_min=self.timeout_min(context),
+            definition=msgspec.to_builtins(self.nested_definition(context)),
         )
-        async with task.service.database.write() as db:
-            await stacks.insert(db, task.service, inner)
-        return str(inner["id"])
+        async with context.service.database.write() as db:
+            await stacks.insert(db, context.service, nested)
+        return str(nested["id"])
 
-    async def adopt(self, task: ResourceContext) -> str:
+    async def adopt(self, context: ResourceContext) -> str:
         """Create a new nested stack that adopts the abandoned one's resources."""
-        within = task.data.pop("within", {})
-        stack_id = await self.create(task)
-        async with task.service.database.write() as db:
-            inner = await stacks.get(db, stack_id)
+        adopted_resources = context.data.pop("within", {})
+        stack_id = await self.create(context)
+        async with context.service.database.write() as db:
+            nested = await stacks.get(db, stack_id)
             await rows.update(db, stacks.TABLE, stack_id, {"action": stacks.ADOPT})
-            await abandon_adopt.adopt(db, task.service, inner, within)
+            await abandon_adopt.adopt(db, context.service, nested, adopted_resources)
         return stack_id
 
-    def timeout_min(self, task: ResourceContext) -> int | None:
+    def timeout_min(self, context: ResourceContext) -> int | None:
         """Return the nested stack's timeout, which by default is the parent's."""
-        minutes: int | None = task.stack["timeout_min"]
+        minutes: int | None = context.stack["timeout_min"]
         return minutes
 
-    async def _change(self, task: ResourceContext, inner: Row, action: str, **columns: Any) -> None:
+    async def _change(self, context: ResourceContext, nested: Row, action: str, **columns: Any) -> None:
         """Start an action on the nested stack."""
         columns |= {"action": action, "status": stacks.IN_PROGRESS}
-        columns |= {"revision": inner["revision"] + 1, "started_us": task.service.now_us()}
-        columns |= {"reason": f"Stack {action} started", "timeout_min": self.timeout_min(task)}
-        async with task.service.database.write() as db:
-            await stacks.change(db, task.service, inner, **columns)
+        columns |= {"revision": nested["revision"] + 1, "started_us": context.service.now_us()}
+        columns |= {"reason": f"Stack {action} started", "timeout_min": self.timeout_min(context)}
+        async with context.service.database.write() as db:
+            await stacks.change(db, context.service, nested, **columns)
 
-    async def act(self, task: ResourceContext, action: str) -> None:
+    async def act(self, context: ResourceContext, action: str) -> None:
         """Start the same action on the nested stack."""
-        await self._change(task, await self.nested_stack(task), action)
+        await self._change(context, await self.nested_stack(context), action)
 
-    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True once the nested stack has completed the action."""
         del action
-        return await self.check_create_complete(task)
+        return await self.check_create_complete(context)
 
-    async def _check_depth(self, task: ResourceContext) -> None:
-        depth, above = 1, task.stack
-        async with task.service.database.read() as db:
-            while above["owner_id"] is not None:
-                depth, above = depth + 1, await stacks.get(db, above["owner_id"])
+    async def _check_depth(self, context: ResourceContext) -> None:
+        depth, parent = 1, context.stack
+        async with context.service.database.read() as db:
+            while parent["owner_id"] is not None:
+                depth, parent = depth + 1, await stacks.get(db, parent["owner_id"])
         if depth > stacks.DEPTH_MAX:
             raise Refused("RequestLimitExceeded", f"Recursion depth exceeds {stacks.DEPTH_MAX}.")
 
-    async def nested_stack(self, task: ResourceContext) -> Row:
+    async def nested_stack(self, context: ResourceContext) -> Row:
         """Return the nested stack's row. Raises NotFound if it was deleted."""
-        async with task.service.database.read() as db:
-            row = await rows.by_id(db, stacks.TABLE, task.id)
+        async with context.service.database.read() as db:
+            row = await rows.by_id(db, stacks.TABLE, context.id)
         if row is None or row["deleted_us"]:
             raise NotFound("NotFound", "the nested stack no longer exists")
-        return stacks.with_files(row, task.stack["definition"]["files"])
+        return stacks.with_files(row, context.stack["definition"]["files"])
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once the nested stack is complete, or raise Refused with its failure."""
-        inner = await self.nested_stack(task)
-        if inner["status"] == stacks.FAILED:
-            raise Refused("Failed", inner["reason"])
-        return bool(inner["status"] == stacks.COMPLETE)
+        nested = await self.nested_stack(context)
+        if nested["status"] == stacks.FAILED:
+            raise Refused("Failed", nested["reason"])
+        return bool(nested["status"] == stacks.COMPLETE)
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Report the sources as changed, so that nested resources are checked for drift."""
-        await self.nested_stack(task)
+        await self.nested_stack(context)
         return {SOURCES: None}
 
-    async def plan(self, task: ResourceContext) -> None:
+    async def plan(self, context: ResourceContext) -> None:
         """Store update decisions in the resource data before the definition is built.
 
         It must only read from the database, because previews also call it.
         """
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Start updating the nested stack to its new definition."""
         del changed
-        await self.plan(task)
-        definition = msgspec.to_builtins(self.nested_definition(task))
-        inner = await self.nested_stack(task)
-        grown_bytes = quota.size_of(definition) - inner["summary"].get("bytes", 0)
-        async with task.service.database.read() as db:
-            await quota.check_nested(db, inner["project_id"], grown_bytes)
-        await self._change(task, inner, stacks.UPDATE, definition=definition)
+        await self.plan(context)
+        definition = msgspec.to_builtins(self.nested_definition(context))
+        nested = await self.nested_stack(context)
+        grown_bytes = quota.size_of(definition) - nested["summary"].get("bytes", 0)
+        async with context.service.database.read() as db:
+            await quota.check_nested(db, nested["project_id"], grown_bytes)
+        await self._change(context, nested, stacks.UPDATE, definition=definition)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Start deleting the nested stack and its resources."""
-        inner = await self.nested_stack(task)
-        if inner["action"] != stacks.DELETE or inner["status"] == stacks.FAILED:
-            removers = admin_rights.admins_of(task.stack)
-            definition = {**inner["definition"], "files": {}, "removers": removers}
-            await self._change(task, inner, stacks.DELETE, definition=definition)
+        nested = await self.nested_stack(context)
+        if nested["action"] != stacks.DELETE or nested["status"] == stacks.FAILED:
+            removers = admin_rights.admins_of(context.stack)
+            definition = {**nested["definition"], "files": {}, "removers": removers}
+            await self._change(context, nested, stacks.DELETE, definition=definition)
 
-    async def release(self, task: ResourceContext) -> None:
+    async def release(self, context: ResourceContext) -> None:
         """Turn the nested stack into a root stack that users can update and delete."""
-        inner = await self.nested_stack(task)
+        nested = await self.nested_stack(context)
         root_columns: Row = {
             "owner_id": None,
-            "root_id": inner["id"],
-            "definition": inner["definition"],
+            "root_id": nested["id"],
+            "definition": nested["definition"],
         }
-        async with task.service.database.write() as db:
+        async with context.service.database.write() as db:
             # The stack may contain values derived from its former parent's hidden parameters.
-            hides = await stacks.has_hidden_parameters(db, inner["root_id"])
-            inner["summary"] = {**inner["summary"], "hides": hides}
-            within = [inner["id"]]
-            while within:
-                below = await rows.filter_in(db, stacks.TABLE, "owner_id", within)
-                within = [nested_stack["id"] for nested_stack in below]
-                belongs = stacks.TABLE.c.id.in_(within)
-                await rows.update_where(db, stacks.TABLE, {"root_id": inner["id"]}, belongs)
-            alone = await stacks.change(db, task.service, inner, **root_columns)
-            if alone["status"] == stacks.IN_PROGRESS:
-                await stacks.enqueue(db, task.service, alone)
+            hides = await stacks.has_hidden_parameters(db, nested["root_id"])
+            nested["summary"] = {**nested["summary"], "hides": hides}
+            level_ids = [nested["id"]]
+            while level_ids:
+                children = await rows.filter_in(db, stacks.TABLE, "owner_id", level_ids)
+                level_ids = [nested_stack["id"] for nested_stack in children]
+                in_level = stacks.TABLE.c.id.in_(level_ids)
+                await rows.update_where(db, stacks.TABLE, {"root_id": nested["id"]}, in_level)
+            new_root = await stacks.change(db, context.service, nested, **root_columns)
+            if new_root["status"] == stacks.IN_PROGRESS:
+                await stacks.enqueue(db, context.service, new_root)
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True once the nested stack is deleted. Raises Refused if that failed."""
         try:
-            inner = await self.nested_stack(task)
+            nested = await self.nested_stack(context)
         except NotFound:
             return True
-        if inner["status"] == stacks.FAILED:
-            raise Refused("Failed", inner["reason"])
+        if nested["status"] == stacks.FAILED:
+            raise Refused("Failed", nested["reason"])
         return False
 
     def preview_attributes(
@@ -238,26 +238,26 @@ class Nested(ResourceType):
             LATER: True
         }
 
-    def predict_attributes(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
+    def predict_attributes(self, context: ResourceContext, resolved: ResolvedTemplate) -> Row:
         """Predict the attributes from the nested template as resolved by a preview."""
-        values = {name: design.predict_output(name) for name in design.template.outputs}
-        predicted = {"stack_name": task.generated_name(), "OS::stack_id": task.id, **values}
+        values = {name: resolved.predict_output(name) for name in resolved.template.outputs}
+        predicted = {"stack_name": context.generated_name(), "OS::stack_id": context.id, **values}
         predicted["outputs"] = values
         return (
-            predicted | {MEMBERS: resolved_members(design)}
-            if referenced_members(task)
+            predicted | {MEMBERS: resolved_members(resolved)}
+            if referenced_members(context)
             else predicted
         )
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the nested stack's outputs, both under `outputs` and by name."""
-        inner = await self.nested_stack(task)
-        async with task.service.database.read() as db:
-            resource_rows = await stacks.resources_of(db, inner["id"])
-        outputs = await task.service.offload(stacks.outputs, inner, resource_rows)
+        nested = await self.nested_stack(context)
+        async with context.service.database.read() as db:
+            resource_rows = await stacks.resources_of(db, nested["id"])
+        outputs = await context.service.offload(stacks.outputs, nested, resource_rows)
         attributes = {**outputs.values, "outputs": outputs.values}
-        attributes = {"stack_name": inner["name"], "OS::stack_id": inner["id"], **attributes}
-        if referenced := referenced_members(task):
+        attributes = {"stack_name": nested["name"], "OS::stack_id": nested["id"], **attributes}
+        if referenced := referenced_members(context):
             current = (row for row in resource_rows if not row["replaced"])
             attributes[MEMBERS] = {
                 row["name"]: member_attributes(row) for row in current if row["name"] in referenced
@@ -265,22 +265,22 @@ class Nested(ResourceType):
         return {**attributes, FAILURES: outputs.failures} if outputs.failures else attributes
 
     def _build_definition(
-        self, task: ResourceContext, template: dict[str, Any], parameters: dict[str, Any]
+        self, context: ResourceContext, template: dict[str, Any], parameters: dict[str, Any]
     ) -> StackDefinition:
-        above = stacks.load_definition(task.stack["definition"])
-        registry = above.environment.for_nested_stack(task.row["name"], task.row["resolved_type"])
-        environment = Environment(parameters, above.environment.parameter_defaults, registry)
+        parent = stacks.load_definition(context.stack["definition"])
+        registry = parent.environment.for_nested_stack(context.row["name"], context.row["resolved_type"])
+        environment = Environment(parameters, parent.environment.parameter_defaults, registry)
         return StackDefinition(
             template,
             environment,
-            region=above.region,
-            converge=above.converge,
-            admins=above.admins,
-            secrets=secrets_of(above),
-            hiders=above.hiders,
+            region=parent.region,
+            converge=parent.converge,
+            admins=parent.admins,
+            secrets=secrets_of(parent),
+            hiders=parent.hiders,
             facade={"metadata": {}, "deletion_policy": "Delete", "update_policy": {}}
-            | task.properties.get(FACADE, {}),
-            restoring=_restored(task),
+            | context.properties.get(FACADE, {}),
+            restoring=_restored(context),
         )
 
 
@@ -326,22 +326,22 @@ class Stack(Nested):
             )
             raise TemplateFault(text) from None
 
-    def timeout_min(self, task: ResourceContext) -> int | None:
+    def timeout_min(self, context: ResourceContext) -> int | None:
         """Return the `timeout` property, or the inherited timeout if it is unset."""
-        return task.properties["timeout"] or super().timeout_min(task)
+        return context.properties["timeout"] or super().timeout_min(context)
 
-    def nested_definition(self, task: ResourceContext) -> StackDefinition:
+    def nested_definition(self, context: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition from `template` and `parameters`."""
-        values = task.properties
-        return self._build_definition(task, load_document(values["template"]), values["parameters"])
+        values = context.properties
+        return self._build_definition(context, load_document(values["template"]), values["parameters"])
 
-    def sample(self, task: ResourceContext) -> StackDefinition | None:
+    def sample(self, context: ResourceContext) -> StackDefinition | None:
         """Return the full definition once the template and parameter names are known."""
-        values = task.properties
+        values = context.properties
         return (
             None
             if UNKNOWN in (values["template"], values["parameters"])
-            else self.nested_definition(task)
+            else self.nested_definition(context)
         )
 
 
@@ -354,40 +354,40 @@ class File(Nested):
         "OS::stack_id": "the ID of the nested stack",
     }
 
-    def text(self, task: ResourceContext) -> str:
+    def text(self, context: ResourceContext) -> str:
         """Return the template file's text. Raises TemplateFault if it is missing."""
-        files, name = task.stack["definition"]["files"], task.row["resolved_type"]
+        files, name = context.stack["definition"]["files"], context.row["resolved_type"]
         if name not in files:
             raise TemplateFault(f'the template "{name}" is not among the files')
         return str(files[name])
 
-    def sample(self, task: ResourceContext) -> StackDefinition | None:
+    def sample(self, context: ResourceContext) -> StackDefinition | None:
         """Return the full definition, or None while the property names are unknown."""
-        return self.nested_definition(task) if task.properties else None
+        return self.nested_definition(context) if context.properties else None
 
-    def parameter_values(self, task: ResourceContext) -> dict[str, Any]:
+    def parameter_values(self, context: ResourceContext) -> dict[str, Any]:
         """Return the parameter values, excluding nulls and internal properties."""
         return {
             key: value
-            for key, value in task.properties.items()
+            for key, value in context.properties.items()
             if value is not None and key not in {SOURCES, FACADE, REFERENCED_MEMBERS}
         }
 
-    def nested_definition(self, task: ResourceContext) -> StackDefinition:
+    def nested_definition(self, context: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition from the template file.
 
         As in Heat, null means the parameter's default, or else its type's empty value.
         """
-        template, values = load_document(self.text(task)), self.parameter_values(task)
-        if nulls := [key for key, value in task.properties.items() if value is None]:
+        template, values = load_document(self.text(context)), self.parameter_values(context)
+        if nulls := [key for key, value in context.properties.items() if value is None]:
             declared = parse_template(template).parameters
             defaults = stacks.load_definition(
-                task.stack["definition"]
+                context.stack["definition"]
             ).environment.parameter_defaults
             for key in nulls:
                 if key in declared and defaults.get(key, declared[key].get("default")) is None:
                     values[key] = EMPTY.get(str(declared[key].get("type")), "")
-        return self._build_definition(task, template, values)
+        return self._build_definition(context, template, values)
 
     def reference(self, row: Row) -> Any:
         """Return the `OS::stack_id` output, or else the nested stack's ID."""
@@ -415,143 +415,143 @@ class ResourceGroup(Nested):
         "removed_rsrc_list": "names of removed members, which are not used again",
     }
 
-    def members(self, task: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
+    def members(self, context: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
         """Return the member count, definition, index placeholder and removed names.
 
         Raises:
             Refused: The count is out of range.
         """
-        values = task.properties
+        values = context.properties
         if not 0 <= values["count"] <= GROUP_MAX:
             raise Refused("Refused", f"count must be between 0 and {GROUP_MAX}")
-        return values["count"], values["resource_def"], values["index_var"], removed_members(task)
+        return values["count"], values["resource_def"], values["index_var"], removed_members(context)
 
-    def resources(self, task: ResourceContext) -> dict[str, Any]:
+    def resources(self, context: ResourceContext) -> dict[str, Any]:
         """Return the member definitions by name."""
-        count, definition, mark, gone = self.members(task)
+        count, definition, index_var, removed = self.members(context)
         if count * json_size(definition) > RESULT_CHARS_MAX:
             raise Refused("Refused", f"{count} members produce too much data for one template")
-        numbers = (str(number) for number in itertools.count() if str(number) not in gone)
+        numbers = (str(number) for number in itertools.count() if str(number) not in removed)
         names = list(itertools.islice(numbers, count))
-        return {name: numbered(definition, mark, name) for name in names}
+        return {name: numbered(definition, index_var, name) for name in names}
 
-    def policy(self, task: ResourceContext) -> Mapping[str, Any]:
+    def policy(self, context: ResourceContext) -> Mapping[str, Any]:
         """Return the group's update policy."""
-        return task.properties.get(POLICY) or {}
+        return context.properties.get(POLICY) or {}
 
-    def nested_definition(self, task: ResourceContext) -> StackDefinition:
+    def nested_definition(self, context: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition with all members.
 
         Under a batch policy, each member depends on the member one batch earlier.
         """
-        resources = self.resources(task)
-        policy = self.policy(task).get(BATCH if task.row["physical_id"] is None else ROLLING)
+        resources = self.resources(context)
+        policy = self.policy(context).get(BATCH if context.row["physical_id"] is None else ROLLING)
         if policy is not None:
             names, size = list(resources), batch_size(policy, len(resources))
             for before, name in zip(names, names[size:], strict=False):
                 resources[name] = {**resources[name], "depends_on": before}
         pause_s = (policy or {}).get("pause_time") or 0
-        return msgspec.structs.replace(self._group_definition(task, resources), pause_s=pause_s)
+        return msgspec.structs.replace(self._group_definition(context, resources), pause_s=pause_s)
 
     def _group_definition(
-        self, task: ResourceContext, resources: dict[str, Any]
+        self, context: ResourceContext, resources: dict[str, Any]
     ) -> StackDefinition:
-        version = task.stack["definition"]["template"].get(VERSION, VERSIONS[-1])
+        version = context.stack["definition"]["template"].get(VERSION, VERSIONS[-1])
         return self._build_definition(
-            task, {"heat_template_version": version, "resources": resources}, {}
+            context, {"heat_template_version": version, "resources": resources}, {}
         )
 
-    def examples(self, task: ResourceContext) -> dict[str, Any]:
+    def examples(self, context: ResourceContext) -> dict[str, Any]:
         """Return a representative member for validation, if one is certain to exist.
 
         Raises Refused for an invalid count.
         """
-        values = task.properties
+        values = context.properties
         if any(values.get(name) is UNKNOWN for name in SIZES):
             return {}
-        count, definition, mark, _ = self.members(task)
-        return {"0": numbered(definition, mark, "0")} if count else {}
+        count, definition, index_var, _ = self.members(context)
+        return {"0": numbered(definition, index_var, "0")} if count else {}
 
-    def sample(self, task: ResourceContext) -> StackDefinition | None:
+    def sample(self, context: ResourceContext) -> StackDefinition | None:
         """Return a definition with the example members whose types are known."""
         resolved_examples = {
             name: example
-            for name, example in self.examples(task).items()
+            for name, example in self.examples(context).items()
             if example is not UNKNOWN
             and not has_unknown(
                 [example[part] for part in example.keys() - {"properties", "metadata"}]
             )
         }
-        return self._group_definition(task, resolved_examples) if resolved_examples else None
+        return self._group_definition(context, resolved_examples) if resolved_examples else None
 
-    async def prepare(self, task: ResourceContext) -> None:
+    async def prepare(self, context: ResourceContext) -> None:
         """Load the membership from a snapshot being restored, then validate the group."""
-        task.data |= _restored(task).get("members", {})
-        await super().prepare(task)
+        context.data |= _restored(context).get("members", {})
+        await super().prepare(context)
 
-    async def plan(self, task: ResourceContext) -> None:
+    async def plan(self, context: ResourceContext) -> None:
         """Apply `removal_policies`, which list members by name or by reference ID."""
-        if _apply_snapshot_membership(task):
+        if _apply_snapshot_membership(context):
             return
-        if policies := task.properties.get("removal_policies"):
+        if policies := context.properties.get("removal_policies"):
             to_remove = {
                 str(member) for policy in policies for member in policy.get("resource_list") or ()
             }
-            before, member_rows = removed_members(task), await self.member_rows(task)
-            gone = {
+            before, member_rows = removed_members(context), await self.member_rows(context)
+            removed = {
                 row["name"]
                 for row in member_rows
                 if to_remove & {row["name"], str(member_reference(row))}
             }
-            is_append = task.properties["removal_policies_mode"] == "append"
-            task.data.setdefault(stacks.REMOVED_BEFORE_UPDATE, sorted(before))
-            task.data["gone"] = sorted(gone | (before if is_append else before & to_remove))
+            is_append = context.properties["removal_policies_mode"] == "append"
+            context.data.setdefault(stacks.REMOVED_BEFORE_UPDATE, sorted(before))
+            context.data["gone"] = sorted(removed | (before if is_append else before & to_remove))
 
-    async def member_rows(self, task: ResourceContext) -> list[Row]:
+    async def member_rows(self, context: ResourceContext) -> list[Row]:
         """Return the rows of the group's current members."""
-        async with task.service.database.read() as db:
-            resource_rows = await stacks.resources_of(db, task.id)
+        async with context.service.database.read() as db:
+            resource_rows = await stacks.resources_of(db, context.id)
         return [row for row in resource_rows if not row["replaced"]]
 
-    def predict_attributes(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
+    def predict_attributes(self, context: ResourceContext, resolved: ResolvedTemplate) -> Row:
         """Predict the group's attributes.
 
         Attributes added by subclasses are unknown if any member changes.
         """
-        members, before = resolved_members(design), task.row["attributes"]
-        refs = {name: design.reference(name) for name in design.resources}
+        members, before = resolved_members(resolved), context.row["attributes"]
+        refs = {name: resolved.reference(name) for name in resolved.resources}
         predicted = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
-        more = before if members == before.get(MEMBERS) else dict.fromkeys(before, UNKNOWN)
-        return {**more, **predicted, "removed_rsrc_list": sorted(removed_members(task), key=int)}
+        inherited = before if members == before.get(MEMBERS) else dict.fromkeys(before, UNKNOWN)
+        return {**inherited, **predicted, "removed_rsrc_list": sorted(removed_members(context), key=int)}
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the members' references in order, and their attributes."""
-        member_rows = sorted(await self.member_rows(task), key=lambda row: int(row["name"]))
+        member_rows = sorted(await self.member_rows(context), key=lambda row: int(row["name"]))
         refs = {row["name"]: member_reference(row) for row in member_rows}
         members = {row["name"]: member_attributes(row) for row in member_rows}
         attributes = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
-        return {**attributes, "removed_rsrc_list": sorted(removed_members(task), key=int)}
+        return {**attributes, "removed_rsrc_list": sorted(removed_members(context), key=int)}
 
 
-def _restored(task: ResourceContext) -> Row:
+def _restored(context: ResourceContext) -> Row:
     """Return the part of an unfinished restore that applies to this nested stack."""
     return restore.part(
-        restore.order_of(task.stack["definition"]), task.row["name"], task.row["type"]
+        restore.order_of(context.stack["definition"]), context.row["name"], context.row["type"]
     )
 
 
-def _apply_snapshot_membership(task: ResourceContext) -> bool:
+def _apply_snapshot_membership(context: ResourceContext) -> bool:
     """Apply a snapshot's membership and return True if the group is being restored.
 
     If a failed restore is abandoned, the earlier membership is put back.
     """
-    restored, before = _restored(task), task.data.pop("unrestored", None)
-    members = {name: task.data.pop(name) for name in MEMBERSHIP if name in task.data}
-    if before is not None and task.row["status"] == stacks.FAILED:
+    restored, before = _restored(context), context.data.pop("unrestored", None)
+    members = {name: context.data.pop(name) for name in MEMBERSHIP if name in context.data}
+    if before is not None and context.row["status"] == stacks.FAILED:
         members = before
-    is_now = restore.is_pending(restored, task.row)
-    task.data |= {**restored["members"], "unrestored": members} if is_now else members
-    return is_now
+    is_restoring = restore.is_pending(restored, context.row)
+    context.data |= {**restored["members"], "unrestored": members} if is_restoring else members
+    return is_restoring
 
 
 def outputs_in(text: str) -> set[str]:

@@ -26,36 +26,36 @@ def member_attributes(row: Row) -> dict[str, Any]:
     return {**row["attributes"], REFERENCE: member_reference(row)}
 
 
-def resolved_members(design: ResolvedTemplate) -> dict[str, Any]:
+def resolved_members(template: ResolvedTemplate) -> dict[str, Any]:
     """Return the attributes and references of a resolved template's resources."""
-    resolved = design.resource_data.items()
+    resolved = template.resource_data.items()
     by_name = {
         name: {**member.attributes, REFERENCE: member.reference} for name, member in resolved
     }
-    return {name: by_name.get(name, UNKNOWN) for name in design.resources}
+    return {name: by_name.get(name, UNKNOWN) for name in template.resources}
 
 
-def referenced_members(task: ResourceContext) -> set[str]:
+def referenced_members(context: ResourceContext) -> set[str]:
     """Return the nested resources that the parent references as `resource.NAME`."""
-    references = attributes_in(task.stack["definition"]["template"])
-    own_attributes = [attribute for name, attribute in references if name == task.row["name"]]
+    references = attributes_in(context.stack["definition"]["template"])
+    own_attributes = [attribute for name, attribute in references if name == context.row["name"]]
     return {path.split(".")[1] for path in own_attributes if path.startswith("resource.")}
 
 
-def removed_members(task: ResourceContext) -> set[str]:
+def removed_members(context: ResourceContext) -> set[str]:
     """Return the names of the members that were permanently removed from a group."""
-    return set(task.data.get("gone", ()))
+    return set(context.data.get("gone", ()))
 
 
-def numbered(value: Any, mark: str, number: str) -> Any:
-    """Return `value` with `mark` replaced by `number` in all nested strings and keys."""
+def numbered(value: Any, index_var: str, number: str) -> Any:
+    """Return `value` with `index_var` replaced by `number` in all nested strings and keys."""
     if isinstance(value, str):
-        return value.replace(mark, number)
+        return value.replace(index_var, number)
     if isinstance(value, list):
-        return [numbered(item, mark, number) for item in value]
+        return [numbered(item, index_var, number) for item in value]
     if isinstance(value, dict):
         return {
-            numbered(name, mark, number): numbered(item, mark, number)
+            numbered(name, index_var, number): numbered(item, index_var, number)
             for name, item in value.items()
         }
     return value

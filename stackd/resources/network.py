@@ -84,59 +84,59 @@ class NeutronResource(RestResource):
         return validated
 
     async def request(
-        self, task: ResourceContext, method: str, target: str, body: Any = None
+        self, context: ResourceContext, method: str, target: str, body: Any = None
     ) -> Any:
         """Call Neutron, with administrator rights if another project owns the resource."""
-        return await task.request(
-            method, target, body, as_admin=self.admin_only or _is_for_other_project(task)
+        return await context.request(
+            method, target, body, as_admin=self.admin_only or _is_for_other_project(context)
         )
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, merging in `value_specs`."""
-        return await super().body(task, properties) | dict(properties.get("value_specs") or {})
+        return await super().body(context, properties) | dict(properties.get("value_specs") or {})
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the resource, then set its tags with a separate request."""
-        resource_id = await super().create(task)
-        if task.properties.get("tags"):
+        resource_id = await super().create(context)
+        if context.properties.get("tags"):
             await self.request(
-                task, "PUT", f"{self.path}/{resource_id}/tags", {"tags": task.properties["tags"]}
+                context, "PUT", f"{self.path}/{resource_id}/tags", {"tags": context.properties["tags"]}
             )
         return resource_id
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the resource, clearing the properties that the template dropped."""
         cleared = {
             name: self.empty[name]
             for name, value in changed.items()
             if value is None and name in self.empty
         }
-        body = await self.body(task, changed) | cleared
+        body = await self.body(context, changed) | cleared
         if body:
-            await self.request(task, self.method, f"{self.path}/{task.id}", {self.singular: body})
+            await self.request(context, self.method, f"{self.path}/{context.id}", {self.singular: body})
         if "tags" in changed:
             await self.request(
-                task, "PUT", f"{self.path}/{task.id}/tags", {"tags": changed["tags"] or []}
+                context, "PUT", f"{self.path}/{context.id}/tags", {"tags": changed["tags"] or []}
             )
 
-    async def network(self, task: ResourceContext, name: Any) -> str:
+    async def network(self, context: ResourceContext, name: Any) -> str:
         """Resolve a network's name or ID to its ID."""
-        return await task.find(f"{BASE}/networks", "networks", name)
+        return await context.find(f"{BASE}/networks", "networks", name)
 
-    async def subnet(self, task: ResourceContext, name: Any) -> str:
+    async def subnet(self, context: ResourceContext, name: Any) -> str:
         """Resolve a subnet's name or ID to its ID."""
-        return await task.find(f"{BASE}/subnets", "subnets", name)
+        return await context.find(f"{BASE}/subnets", "subnets", name)
 
-    async def address(self, task: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:
+    async def address(self, context: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:
         """Return a `fixed_ips` entry with its subnet resolved to an ID."""
         fixed_ip = {"ip_address": entry["ip_address"]} if entry.get("ip_address") else {}
         if subnet := entry.get("subnet") or entry.get("subnet_id"):
-            fixed_ip["subnet_id"] = await self.subnet(task, subnet)
+            fixed_ip["subnet_id"] = await self.subnet(context, subnet)
         return fixed_ip
 
 
-def _is_for_other_project(task: ResourceContext) -> bool:
-    return task.properties.get("tenant_id") not in {None, "", task.stack["project_id"]}
+def _is_for_other_project(context: ResourceContext) -> bool:
+    return context.properties.get("tenant_id") not in {None, "", context.stack["project_id"]}
 
 
 class ShareableResource(NeutronResource):
@@ -146,18 +146,18 @@ class ShareableResource(NeutronResource):
     """
 
     async def request(
-        self, task: ResourceContext, method: str, target: str, body: Any = None
+        self, context: ResourceContext, method: str, target: str, body: Any = None
     ) -> Any:
         """Call Neutron, with administrator rights for sharing and provider attributes."""
         values = (body or {}).get(self.singular, {})
         admin_fields = {"shared", "is_default"} & values.keys()
         as_admin = (
-            self.admin_only or _is_for_other_project(task) or any(":" in name for name in values)
+            self.admin_only or _is_for_other_project(context) or any(":" in name for name in values)
         )
         as_admin = as_admin or bool(
             admin_fields if method == self.method else any(map(values.get, admin_fields))
         )
-        return await task.request(method, target, body, as_admin=as_admin)
+        return await context.request(method, target, body, as_admin=as_admin)
 
 
 class Net(ShareableResource):
@@ -259,14 +259,14 @@ class Subnet(NeutronResource):
             values = {**values, "gateway_ip": ""}
         return super().validate_properties(values, location)
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, resolving names. A null or "" gateway means none."""
-        fields = await super().body(task, properties)
+        fields = await super().body(context, properties)
         network = fields.pop("network", None) or fields.pop("network_id", None)
         if network:
-            fields["network_id"] = await self.network(task, network)
+            fields["network_id"] = await self.network(context, network)
         if pool := fields.pop("subnetpool", None):
-            fields["subnetpool_id"] = await task.find(f"{BASE}/subnetpools", "subnetpools", pool)
+            fields["subnetpool_id"] = await context.find(f"{BASE}/subnetpools", "subnetpools", pool)
         if fields.get("gateway_ip") in {"", "~"}:
             fields["gateway_ip"] = None
         return fields
@@ -338,33 +338,33 @@ class Port(NeutronResource):
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
         """Return the update behaviours, forcing replacement under REPLACE_ALWAYS."""
-        is_new = after["replacement_policy"] == ALWAYS
-        return super().change(before, after) | ({"replacement_policy": REPLACE} if is_new else {})
+        always_replaces = after["replacement_policy"] == ALWAYS
+        return super().change(before, after) | ({"replacement_policy": REPLACE} if always_replaces else {})
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, resolving network, subnet and group names to IDs."""
-        fields = await super().body(task, properties)
+        fields = await super().body(context, properties)
         if network := fields.pop("network", None) or fields.pop("network_id", None):
-            fields["network_id"] = await self.network(task, network)
+            fields["network_id"] = await self.network(context, network)
         if properties.get("no_fixed_ips"):
             fields["fixed_ips"] = []
         if "fixed_ips" in fields:
-            fields["fixed_ips"] = [await self.address(task, entry) for entry in fields["fixed_ips"]]
+            fields["fixed_ips"] = [await self.address(context, entry) for entry in fields["fixed_ips"]]
         if "security_groups" in fields:
             fields["security_groups"] = [
-                await group(task, group_name) for group_name in fields["security_groups"]
+                await group(context, group_name) for group_name in fields["security_groups"]
             ]
         return fields
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the port's attributes, including its network and subnet details."""
-        port = await super().get_attributes(task)
-        names = [fixed_ip["subnet_id"] for fixed_ip in port["fixed_ips"]]
-        subnets = [await task.request("GET", f"{BASE}/subnets/{name}") for name in names]
-        network = (await task.request("GET", f"{BASE}/networks/{port['network_id']}"))["network"]
+        port = await super().get_attributes(context)
+        subnet_ids = [fixed_ip["subnet_id"] for fixed_ip in port["fixed_ips"]]
+        subnets = [await context.request("GET", f"{BASE}/subnets/{subnet_id}") for subnet_id in subnet_ids]
+        network = (await context.request("GET", f"{BASE}/networks/{port['network_id']}"))["network"]
         return {**port, "network": network, "subnets": [response["subnet"] for response in subnets]}
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the port, except for `device_id`, which a server may now own.
 
         If the template drops its security groups, the port gets the project's default group.
@@ -374,19 +374,19 @@ class Port(NeutronResource):
         if (
             "no_fixed_ips" in changed
             and not changed["no_fixed_ips"]
-            and task.row["properties"].get("no_fixed_ips")
+            and context.row["properties"].get("no_fixed_ips")
         ):
-            network = (await self.get_attributes(task))["network"]
-            usual = [{"subnet": subnet_id} for subnet_id in network["subnets"][:1]]
-            changed = {**changed, "fixed_ips": task.properties["fixed_ips"] or usual}
+            network = (await self.get_attributes(context))["network"]
+            default_ips = [{"subnet": subnet_id} for subnet_id in network["subnets"][:1]]
+            changed = {**changed, "fixed_ips": context.properties["fixed_ips"] or default_ips}
         await super().update(
-            task, {name: value for name, value in changed.items() if name != "device_id"}
+            context, {name: value for name, value in changed.items() if name != "device_id"}
         )
 
 
-async def group(task: ResourceContext, name: Any) -> str:
+async def group(context: ResourceContext, name: Any) -> str:
     """Resolve a security group's name or ID to its ID."""
-    return await task.find(f"{BASE}/security-groups", "security_groups", name)
+    return await context.find(f"{BASE}/security-groups", "security_groups", name)
 
 
 class SecurityGroup(NeutronResource):
@@ -410,15 +410,15 @@ class SecurityGroup(NeutronResource):
         "stateful": FLAG,
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the group and replace its default rules with those in the template."""
-        group_id = await super().create(task)
-        await self._put_rules(task, group_id, task.properties["rules"])
+        group_id = await super().create(context)
+        await self._put_rules(context, group_id, context.properties["rules"])
         return group_id
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the group, replacing its rules if they changed."""
-        await super().update(task, changed)
+        await super().update(context, changed)
         if "rules" in changed:
             rules = list(changed["rules"] or ())
             if all(rule.get("direction") != "egress" for rule in rules):
@@ -426,29 +426,29 @@ class SecurityGroup(NeutronResource):
                     {"direction": "egress", "ethertype": ethertype}
                     for ethertype in ("IPv4", "IPv6")
                 ]
-            await self._put_rules(task, task.id, rules)
+            await self._put_rules(context, context.id, rules)
 
     async def _put_rules(
-        self, task: ResourceContext, name: str, rules: list[dict[str, Any]]
+        self, context: ResourceContext, group_id: str, rules: list[dict[str, Any]]
     ) -> None:
         """Replace all ingress rules, and the egress rules only if `rules` has any."""
         path = f"{BASE}/security-group-rules"
-        existing = (await task.request("GET", f"{path}?security_group_id={name}"))[
+        existing = (await context.request("GET", f"{path}?security_group_id={group_id}"))[
             "security_group_rules"
         ]
         directions = {"ingress"} | {entry.get("direction", "ingress") for entry in rules}
         for rule in existing:
             if rule["direction"] in directions:
-                await task.request("DELETE", f"{path}/{rule['id']}")
+                await context.request("DELETE", f"{path}/{rule['id']}")
         created: list[dict[str, Any]] = []
         for entry in rules:
             body = {key: value for key, value in entry.items() if value not in (None, "")}
-            mode, other = body.pop("remote_mode", None), body.get("remote_group_id")
+            mode, remote_group = body.pop("remote_mode", None), body.get("remote_group_id")
             if mode == "remote_group_id":
-                body["remote_group_id"] = name if other is None else await group(task, other)
-            body = {"direction": "ingress", "ethertype": "IPv4", **body, "security_group_id": name}
+                body["remote_group_id"] = group_id if remote_group is None else await group(context, remote_group)
+            body = {"direction": "ingress", "ethertype": "IPv4", **body, "security_group_id": group_id}
             if body not in created:  # A group cannot have duplicate rules.
-                await task.request("POST", path, {"security_group_rule": body})
+                await context.request("POST", path, {"security_group_rule": body})
             created.append(body)
 
 
@@ -463,13 +463,13 @@ class SecurityGroupRule(NeutronResource):
         "remote_group": Property(change=REPLACE, refers="security_group"),
     }
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, resolving security group names to IDs."""
-        fields = await super().body(task, properties)
+        fields = await super().body(context, properties)
         fields["protocol"] = fields.get("protocol") or None
-        fields["security_group_id"] = await group(task, fields.pop("security_group"))
-        if other := fields.pop("remote_group", None):
-            fields["remote_group_id"] = await group(task, other)
+        fields["security_group_id"] = await group(context, fields.pop("security_group"))
+        if remote_group := fields.pop("remote_group", None):
+            fields["remote_group_id"] = await group(context, remote_group)
         return fields
 
 

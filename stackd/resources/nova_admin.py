@@ -39,42 +39,42 @@ class Flavor(RestResource):
         ),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the flavor with its extra specs and project access.
 
         A private flavor without `tenants` is granted to the stack's project.
         """
-        flavor_id = await super().create(task)
-        values = task.properties
+        flavor_id = await super().create(context)
+        values = context.properties
         await self.set_extra_specs(
-            task, f"{self.path}/{flavor_id}/os-extra_specs", values["extra_specs"]
+            context, f"{self.path}/{flavor_id}/os-extra_specs", values["extra_specs"]
         )
-        await self._sync_access(task, flavor_id)
+        await self._sync_access(context, flavor_id)
         return flavor_id
 
-    async def _projects(self, task: ResourceContext, values: Mapping[str, Any]) -> set[str]:
-        names = values["tenants"] or ([] if values["is_public"] else [task.stack["project_id"]])
-        return {await task.find(PROJECTS, "projects", project, as_admin=True) for project in names}
+    async def _projects(self, context: ResourceContext, values: Mapping[str, Any]) -> set[str]:
+        names = values["tenants"] or ([] if values["is_public"] else [context.stack["project_id"]])
+        return {await context.find(PROJECTS, "projects", project, as_admin=True) for project in names}
 
-    async def _sync_access(self, task: ResourceContext, flavor_id: str) -> None:
+    async def _sync_access(self, context: ResourceContext, flavor_id: str) -> None:
         """Grant access to the requested projects and revoke earlier grants."""
-        now = await self._projects(task, task.properties)
-        before = set(task.data.get("projects", ()))
-        for verb, project_ids in (("add", now - before), ("remove", before - now)):
+        requested = await self._projects(context, context.properties)
+        before = set(context.data.get("projects", ()))
+        for verb, project_ids in (("add", requested - before), ("remove", before - requested)):
             for project in sorted(project_ids):
                 body = {f"{verb}TenantAccess": {"tenant": project}}
-                await self.request(task, "POST", f"{self.path}/{flavor_id}/action", body)
-        task.data["projects"] = sorted(now)
+                await self.request(context, "POST", f"{self.path}/{flavor_id}/action", body)
+        context.data["projects"] = sorted(requested)
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the flavor's extra specs and project access."""
-        path = f"{self.path}/{task.id}/os-extra_specs"
-        await self.set_extra_specs(task, path, task.properties["extra_specs"])
+        path = f"{self.path}/{context.id}/os-extra_specs"
+        await self.set_extra_specs(context, path, context.properties["extra_specs"])
         if "tenants" in changed:
             # An earlier release created the flavor without recording its projects.
-            if "projects" not in task.data:
-                task.data["projects"] = await self._projects(task, task.row["properties"])
-            await self._sync_access(task, task.id)
+            if "projects" not in context.data:
+                context.data["projects"] = await self._projects(context, context.row["properties"])
+            await self._sync_access(context, context.id)
 
 
 class HostAggregate(RestResource):
@@ -90,38 +90,38 @@ class HostAggregate(RestResource):
     }
 
     async def _sync_hosts_and_metadata(
-        self, task: ResourceContext, name: str, values: Mapping[str, Any]
+        self, context: ResourceContext, aggregate_id: str, values: Mapping[str, Any]
     ) -> None:
         """Set the aggregate's hosts and metadata, removing those set earlier."""
 
         async def act(**action: Any) -> None:
-            await self.request(task, "POST", f"{self.path}/{name}/action", action)
+            await self.request(context, "POST", f"{self.path}/{aggregate_id}/action", action)
 
-        before, after = task.data.get("hosts", []), list(values["hosts"] or ())
+        before, after = context.data.get("hosts", []), list(values["hosts"] or ())
         for host_name in (host for host in before if host not in after):
             await act(remove_host={"host": host_name})
         for host_name in (host for host in after if host not in before):
             await act(add_host={"host": host_name})
         texts = {key: str(value) for key, value in (values["metadata"] or {}).items()}
-        if metadata := dict.fromkeys(task.data.get("metadata", ())) | texts:
+        if metadata := dict.fromkeys(context.data.get("metadata", ())) | texts:
             await act(set_metadata={"metadata": metadata})
-        task.data |= {"hosts": after, "metadata": list(texts)}
+        context.data |= {"hosts": after, "metadata": list(texts)}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the aggregate with its hosts and metadata."""
-        aggregate_id = await super().create(task)
-        await self._sync_hosts_and_metadata(task, aggregate_id, task.properties)
+        aggregate_id = await super().create(context)
+        await self._sync_hosts_and_metadata(context, aggregate_id, context.properties)
         return aggregate_id
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the aggregate with its hosts and metadata."""
-        await super().update(task, changed)
-        await self._sync_hosts_and_metadata(task, task.id, task.properties)
+        await super().update(context, changed)
+        await self._sync_hosts_and_metadata(context, context.id, context.properties)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Remove the hosts and delete the aggregate, which must be empty."""
-        await self._sync_hosts_and_metadata(task, task.id, {"hosts": (), "metadata": {}})
-        await super().remove(task)
+        await self._sync_hosts_and_metadata(context, context.id, {"hosts": (), "metadata": {}})
+        await super().remove(context)
 
 
 KINDS = {

@@ -15,6 +15,6 @@ TAGGED, TYPED, RULED = "compute 2.26", "compute 2.2", "compute 2.64"
 EXTENDED_MICROVERSION = "compute 2.67"
 
 
-async def flavor(task: ResourceContext, name: Any) -> str:
+async def flavor(context: ResourceContext, name: Any) -> str:
     """Return the ID of the flavor with the given ID or name."""
-    return await task.find(f"{BASE}/flavors", "flavors", name)
+    return await context.find(f"{BASE}/flavors", "flavors", name)

@@ -38,29 +38,29 @@ class Quota(RestResource):
             raise TemplateFault("at least one limit is required", location)
         return validated
 
-    async def _limit(self, task: ResourceContext, name: str) -> None:
+    async def _limit(self, context: ResourceContext, project_id: str) -> None:
         """Reset the project's quotas, then set the requested limits."""
-        path = f"{self.path}/{name}"
+        path = f"{self.path}/{project_id}"
         with contextlib.suppress(NotFound):  # The project had no custom quotas.
-            await self.request(task, "DELETE", path)
-        values = {key: value for key, value in task.properties.items() if value is not None}
+            await self.request(context, "DELETE", path)
+        values = {key: value for key, value in context.properties.items() if value is not None}
         del values["project"]
-        await self.request(task, "PUT", path, {self.singular: values})
+        await self.request(context, "PUT", path, {self.singular: values})
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Set the quotas and return the project's ID as the physical ID."""
-        name = await task.find(PROJECTS, "projects", task.properties["project"], as_admin=True)
-        await self._limit(task, name)
-        return name
+        project_id = await context.find(PROJECTS, "projects", context.properties["project"], as_admin=True)
+        await self._limit(context, project_id)
+        return project_id
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Reset the quotas and set the new limits."""
         del changed
-        await self._limit(task, task.id)
+        await self._limit(context, context.id)
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True, because quotas are reset immediately."""
-        del task
+        del context
         return True
 
 

@@ -39,8 +39,8 @@ def has_references(schemas: Mapping[str, Property]) -> bool:
 class _Resolver:
     """Converter of property values to a canonical form with IDs and without aliases."""
 
-    def __init__(self, task: ResourceContext, recorded: Mapping[str, str]) -> None:
-        self._task, self._recorded = task, recorded
+    def __init__(self, context: ResourceContext, recorded: Mapping[str, str]) -> None:
+        self._task, self._recorded = context, recorded
         self.resolved: dict[str, str] = {}
         self.literal_ids: set[str] = set()
 
@@ -82,7 +82,7 @@ class _Resolver:
         return self.resolved[key]
 
 
-async def record(task: ResourceContext, kind: ResourceType) -> None:
+async def record(context: ResourceContext, resource_type: ResourceType) -> None:
     """Store in the resource data the IDs behind the names in the properties.
 
     An earlier name stays recorded while the resource refers to its object, because a rollback
@@ -91,40 +91,40 @@ async def record(task: ResourceContext, kind: ResourceType) -> None:
     Raises:
         Unavailable: A service that resolves names does not respond.
     """
-    if has_references(kind.properties):
-        recorded = task.data.pop(RESOLVED, {})
-        resolver = _Resolver(task, recorded)
-        await resolver.canonical(kind.properties, task.properties)
+    if has_references(resource_type.properties):
+        recorded = context.data.pop(RESOLVED, {})
+        resolver = _Resolver(context, recorded)
+        await resolver.canonical(resource_type.properties, context.properties)
         in_use = {*resolver.literal_ids, *resolver.resolved.values()}
         earlier = {key: object_id for key, object_id in recorded.items() if object_id in in_use}
         if resolved := earlier | resolver.resolved:
-            task.data[RESOLVED] = resolved
+            context.data[RESOLVED] = resolved
 
 
 async def unchanged(
-    task: ResourceContext, target: str, requested: Mapping[str, Any]
+    context: ResourceContext, type_name: str, requested: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Return the `requested` properties that differ from the stored only in spelling.
 
     Args:
-        task: The existing resource with its stored properties.
-        target: The requested resource type, after the resource registry is applied.
+        context: The existing resource with its stored properties.
+        type_name: The requested resource type, after the resource registry is applied.
         requested: The requested properties. Values may be UNKNOWN.
 
     Raises:
         Unavailable: A service that resolves names does not respond.
     """
-    if task.row["physical_id"] is None or not is_same_type(task.row["resolved_type"], target):
+    if context.row["physical_id"] is None or not is_same_type(context.row["resolved_type"], type_name):
         return {}
-    schemas = resource_type_of(target, task.row["name"]).properties
+    schemas = resource_type_of(type_name, context.row["name"]).properties
     spellings: dict[str, list[str]] = {}
     for name, schema in schemas.items():
         if has_references({name: schema}):
             spellings.setdefault(schema.alias_of or name, []).append(name)
-    resolver = _Resolver(task, task.data.get(RESOLVED, {}))
+    resolver = _Resolver(context, context.data.get(RESOLVED, {}))
     result: dict[str, Any] = {}
     for names in spellings.values():
-        before = {name: task.properties.get(name) for name in names}
+        before = {name: context.properties.get(name) for name in names}
         after = {name: requested.get(name) for name in names}
         if before == after or has_unknown(after):
             continue

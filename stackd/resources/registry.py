@@ -79,28 +79,28 @@ class External(ResourceType):
 
     properties: ClassVar = {"id": Property(required=True, change=REPLACE)}
 
-    def _underlying_type(self, task: ResourceContext) -> ResourceType:
-        return RESOURCE_TYPES[task.properties["kind"]]
+    def _underlying_type(self, context: ResourceContext) -> ResourceType:
+        return RESOURCE_TYPES[context.properties["kind"]]
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Verify that the external resource exists and return its ID."""
-        name = str(task.properties["id"])
-        external_task = ResourceContext(
-            task.service, task.stack, {**task.row, "physical_id": name}, task.properties
+        physical_id = str(context.properties["id"])
+        external_context = ResourceContext(
+            context.service, context.stack, {**context.row, "physical_id": physical_id}, context.properties
         )
-        await self._underlying_type(task).live_properties(external_task)
-        return name
+        await self._underlying_type(context).live_properties(external_context)
+        return physical_id
 
-    async def act(self, task: ResourceContext, action: str) -> None:
+    async def act(self, context: ResourceContext, action: str) -> None:
         """Verify on a check action that the resource still exists."""
         if action == CHECK:
-            await self.create(task)
+            await self.create(context)
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the attributes as the underlying resource type reports them."""
-        kind = self._underlying_type(task)
-        usual = {name: schema.default for name, schema in kind.properties.items()}
-        return await kind.get_attributes(ResourceContext(task.service, task.stack, task.row, usual))
+        resource_type = self._underlying_type(context)
+        defaults = {name: schema.default for name, schema in resource_type.properties.items()}
+        return await resource_type.get_attributes(ResourceContext(context.service, context.stack, context.row, defaults))
 
 
 EXTERNAL_TYPE, EXTERNAL = "OS::external", External()
@@ -116,7 +116,7 @@ def check_external(target: str, row: Row) -> None:
         raise TemplateFault(text, kind="NotSupported")
 
 
-def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceType, dict[str, Any]]:
+def properties_of(resolved: ResolvedTemplate, name: str) -> tuple[str, ResourceType, dict[str, Any]]:
     """Return a resource's resolved type name, type and currently known properties.
 
     Both previews and updates call this.
@@ -124,64 +124,64 @@ def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceTyp
     Raises:
         TemplateFault: The resource's definition is invalid.
     """
-    definition, location = design.resources[name], f"resources.{name}"
-    target = design.environment.type_of(name, definition.type)
-    kind = resource_type_of(target, location)
+    definition, location = resolved.resources[name], f"resources.{name}"
+    target = resolved.environment.type_of(name, definition.type)
+    resource_type = resource_type_of(target, location)
     if definition.external_id is not None:
         # Only these types have a service that verifies ownership.
-        if not isinstance(kind, (RestResource, heat.TestResource)):
+        if not isinstance(resource_type, (RestResource, heat.TestResource)):
             text = f"external_id is not supported for {target}"
             raise TemplateFault(text, location, kind="NotSupported")
         return (
             EXTERNAL_TYPE,
             EXTERNAL,
-            {"id": design.value(definition.external_id, location), "kind": target},
+            {"id": resolved.value(definition.external_id, location), "kind": target},
         )
-    values = _resolved_properties(design, name)
+    values = _resolved_properties(resolved, name)
     if values is None:
-        return target, kind, dict.fromkeys(kind.properties, UNKNOWN)
-    validated = kind.validate_properties(values, f"{location}.properties")
-    if definition.deletion_policy == "Snapshot" and not kind.supports_snapshot(validated):
+        return target, resource_type, dict.fromkeys(resource_type.properties, UNKNOWN)
+    validated = resource_type.validate_properties(values, f"{location}.properties")
+    if definition.deletion_policy == "Snapshot" and not resource_type.supports_snapshot(validated):
         text = (
             '"Snapshot" deletion policy not supported: it applies only to volumes, and to '
             "servers that boot from an image and delete no volume on termination"
         )
         raise TemplateFault(text, f"{location}.deletion_policy")
-    if isinstance(kind, nested.Stack):
-        kind.check(validated, design.region)
-    if isinstance(kind, nested.Nested):  # A nested stack also changes when its sources do.
-        validated[nested.SOURCES] = design.sources
-        if referenced := design.nested_references.get(name):
+    if isinstance(resource_type, nested.Stack):
+        resource_type.check(validated, resolved.region)
+    if isinstance(resource_type, nested.Nested):  # A nested stack also changes when its sources do.
+        validated[nested.SOURCES] = resolved.sources
+        if referenced := resolved.nested_references.get(name):
             validated[nested.REFERENCED_MEMBERS] = sorted(referenced)
         if definition.metadata or definition.deletion_policy != "Delete":
-            metadata = design.value(definition.metadata, f"{location}.metadata")
+            metadata = resolved.value(definition.metadata, f"{location}.metadata")
             validated[nested.FACADE] = {
                 "metadata": metadata,
                 "deletion_policy": definition.deletion_policy,
             }
     if definition.update_policy:
-        if not isinstance(kind, nested.ResourceGroup):
+        if not isinstance(resource_type, nested.ResourceGroup):
             text = f"update_policy is not supported for {target}"
             raise TemplateFault(text, location, kind="NotSupported")
-        policy = design.value(definition.update_policy, f"{location}.update_policy")
+        policy = resolved.value(definition.update_policy, f"{location}.update_policy")
         validated[nested.POLICY] = update_policy.checked_policy(policy, f"{location}.update_policy")
-    return target, kind, validated
+    return target, resource_type, validated
 
 
-def _resolved_properties(design: ResolvedTemplate, name: str) -> dict[str, Any] | None:
+def _resolved_properties(template: ResolvedTemplate, name: str) -> dict[str, Any] | None:
     """Resolve a resource's properties, or return None if their names are unknown.
 
     Raises:
         TemplateFault: A function failed. For a missing parameter, the message matches Heat's.
     """
     resolved, location = {}, f"resources.{name}.properties"
-    raw_properties = design.resources[name].properties
-    if design.is_function(raw_properties):
-        all_properties = design.value(raw_properties, location)
+    raw_properties = template.resources[name].properties
+    if template.is_function(raw_properties):
+        all_properties = template.value(raw_properties, location)
         return None if all_properties is UNKNOWN else section(all_properties, location)
     for key, raw in raw_properties.items():
         try:
-            resolved[key] = design.value(raw, f"{location}.{key}")
+            resolved[key] = template.value(raw, f"{location}.{key}")
         except TemplateFault as error:
             if error.code != "UserParameterMissing":
                 raise
@@ -191,77 +191,77 @@ def _resolved_properties(design: ResolvedTemplate, name: str) -> dict[str, Any] 
 
 
 def check(
-    design: ResolvedTemplate, borne: Collection[str] = (), *, is_within: bool = False
+    resolved: ResolvedTemplate, warning_codes: Collection[str] = (), *, is_within: bool = False
 ) -> dict[str, str]:
     """Raise TemplateFault for invalid resource properties or unknown attributes.
 
-    Errors whose code is in `borne` are returned by resource name instead, and those resources are
+    Errors whose code is in `warning_codes` are returned by resource name instead, and those resources are
     not checked further.
 
     A nested stack's outputs may reference attributes that a template resource lacks. That template
     is often one of several for a type, and Heat creates such stacks.
     """
     warnings = {}
-    for name in design.resources:
+    for name in resolved.resources:
         try:
-            properties_of(design, name)
+            properties_of(resolved, name)
         except TemplateFault as error:
-            if error.code not in borne:
+            if error.code not in warning_codes:
                 raise
             warnings[name] = error.message
     outputs_in = cache(nested.outputs_in)  # Parse each file only once.
-    for location, name, attribute in _attribute_references(design):
+    for location, name, attribute in _attribute_references(resolved):
         is_output = location.startswith("outputs.")
         if attribute == CONSOLES and not is_output:
             raise TemplateFault(
                 f"{CONSOLES} expire within minutes and can only be used in stack outputs", location
             )
-        if name not in design.resources or name in warnings:
+        if name not in resolved.resources or name in warnings:
             continue
-        target = design.environment.type_of(name, design.resources[name].type)
+        target = resolved.environment.type_of(name, resolved.resources[name].type)
         if not (is_within and is_output and is_template(target)):
-            _check_attribute(design, name, target, attribute, location, outputs_in)
-    design.check_outputs()
+            _check_attribute(resolved, name, target, attribute, location, outputs_in)
+    resolved.check_outputs()
     return warnings
 
 
-def _attribute_references(design: ResolvedTemplate) -> Iterator[tuple[str, str, str]]:
+def _attribute_references(resolved: ResolvedTemplate) -> Iterator[tuple[str, str, str]]:
     """Yield (location, resource name, attribute) for each attribute reference.
 
     References excluded by conditions and properties of `OS::Heat::None` are skipped.
     """
-    places: dict[str, Any] = {
+    values_by_location: dict[str, Any] = {
         f"resources.{name}": resource.properties
-        for name, resource in design.resources.items()
+        for name, resource in resolved.resources.items()
         if not isinstance(
-            RESOURCE_TYPES.get(design.environment.type_of(name, resource.type)), heat.NoneResource
+            RESOURCE_TYPES.get(resolved.environment.type_of(name, resource.type)), heat.NoneResource
         )
     }
-    for name, output in design.template.outputs.items():
-        is_always = output.condition is None
-        places[f"outputs.{name}"] = (
-            output.value if is_always else {"if": [output.condition, output.value]}
+    for name, output in resolved.template.outputs.items():
+        is_unconditional = output.condition is None
+        values_by_location[f"outputs.{name}"] = (
+            output.value if is_unconditional else {"if": [output.condition, output.value]}
         )
-    for location, value in places.items():
+    for location, value in values_by_location.items():
         if any(attributes_in(value)):
-            has_if = design.is_function({"if": None})
-            holds = partial(design.condition_is_true, place=location) if has_if else None
-            yield from ((location, *reference) for reference in attributes_in(value, holds))
+            has_if = resolved.is_function({"if": None})
+            is_true = partial(resolved.condition_is_true, place=location) if has_if else None
+            yield from ((location, *reference) for reference in attributes_in(value, is_true))
 
 
 def _check_attribute(
-    design: ResolvedTemplate,
+    resolved: ResolvedTemplate,
     name: str,
     target: str,
     attribute: str,
     location: str,
     outputs_in: Callable[[str], set[str]],
 ) -> None:
-    kind = resource_type_of(target, f"resources.{name}")
-    available = {*kind.attributes, "show"}
-    if isinstance(kind, nested.File):
-        available |= outputs_in(design.file(target))
-    elif kind.any_attribute:
+    resource_type = resource_type_of(target, f"resources.{name}")
+    available = {*resource_type.attributes, "show"}
+    if isinstance(resource_type, nested.File):
+        available |= outputs_in(resolved.file(target))
+    elif resource_type.any_attribute:
         return
     if attribute not in available and not attribute.startswith("resource."):
         text = (
@@ -281,15 +281,15 @@ def plan_update(
     """
     if row["physical_id"] is None or not is_same_type(row["resolved_type"], target):
         return False, {}
-    kind = resource_type_of(target, row["name"])
+    resource_type = resource_type_of(target, row["name"])
     in_effect = ignored_changes.still_in_effect(row, after)
-    changes = kind.change({**row["properties"], **in_effect, **live}, after)
-    if row["resolved_type"] != target and isinstance(kind, nested.File):
+    changes = resource_type.change({**row["properties"], **in_effect, **live}, after)
+    if row["resolved_type"] != target and isinstance(resource_type, nested.File):
         changes[nested.TEMPLATE_PATH] = IN_PLACE
     # Treat the restore as a change of the resource's source.
     if is_pending(restored, row) and SNAPSHOT_KEY in restored:
         changes = (
-            kind.change(
+            resource_type.change(
                 after, {**after, restored[SNAPSHOT_KEY]["property"]: restored[SNAPSHOT_KEY]["id"]}
             )
             | changes
@@ -348,8 +348,8 @@ def is_broken(row: Row) -> bool:
     is_stack = row["physical_id"] and isinstance(
         resource_type_of(row["resolved_type"], row["name"]), nested.Nested
     )
-    is_unjudged = row["action"] == CHECK and row["reason"] == INTERRUPTED
-    return not (is_stack or is_unjudged) or bool(row["data"].get("marked"))
+    was_interrupted = row["action"] == CHECK and row["reason"] == INTERRUPTED
+    return not (is_stack or was_interrupted) or bool(row["data"].get("marked"))
 
 
 def resource_type_of(name: str, location: str) -> ResourceType:

@@ -26,27 +26,27 @@ class ResourceChain(ResourceGroup):
         "concurrent": Property("boolean", default=False, change=IN_PLACE),
     }
 
-    def resources(self, task: ResourceContext) -> dict[str, Any]:
+    def resources(self, context: ResourceContext) -> dict[str, Any]:
         """Return the chain's resource definitions by index."""
-        values, definitions = task.properties, dict[str, Any]()
-        for number, kind in enumerate(values["resources"]):
-            definitions[str(number)] = {"type": kind, "properties": values["resource_properties"]}
+        values, definitions = context.properties, dict[str, Any]()
+        for number, type_name in enumerate(values["resources"]):
+            definitions[str(number)] = {"type": type_name, "properties": values["resource_properties"]}
             if number and not values["concurrent"]:
                 definitions[str(number)]["depends_on"] = str(number - 1)
         return definitions
 
-    def examples(self, task: ResourceContext) -> dict[str, Any]:
+    def examples(self, context: ResourceContext) -> dict[str, Any]:
         """Return one example member for each distinct type."""
-        values = task.properties
+        values = context.properties
         type_names = () if values["resources"] is UNKNOWN else values["resources"]
         first = {
-            str(kind): (number, kind) for number, kind in reversed(list(enumerate(type_names)))
+            str(type_name): (number, type_name) for number, type_name in reversed(list(enumerate(type_names)))
         }
         if len(first) * json_size(values["resource_properties"]) > RESULT_CHARS_MAX:
             return {}
         return {
-            str(number): {"type": kind, "properties": values["resource_properties"]}
-            for number, kind in sorted(first.values())
+            str(number): {"type": type_name, "properties": values["resource_properties"]}
+            for number, type_name in sorted(first.values())
         }
 
 

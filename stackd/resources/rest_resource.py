@@ -44,58 +44,58 @@ class RestResource(ResourceType):
     attribute_fields: ClassVar[Mapping[str, str]] = {}
 
     async def request(
-        self, task: ResourceContext, method: str, target: str, body: Any = None
+        self, context: ResourceContext, method: str, target: str, body: Any = None
     ) -> Any:
         """Call the backing service with the required rights and microversion."""
-        return await task.request(
+        return await context.request(
             method, target, body, version=self.version, as_admin=self.admin_only
         )
 
     async def set_extra_specs(
-        self, task: ResourceContext, path: str, specs: Mapping[str, Any]
+        self, context: ResourceContext, path: str, specs: Mapping[str, Any]
     ) -> None:
         """Replace the extra specs at `path` with `specs`, converted to strings."""
-        existing = (await self.request(task, "GET", path))["extra_specs"]
+        existing = (await self.request(context, "GET", path))["extra_specs"]
         for name in existing.keys() - specs.keys():
-            await self.request(task, "DELETE", f"{path}/{quote(name, safe='')}")
+            await self.request(context, "DELETE", f"{path}/{quote(name, safe='')}")
         if specs:
             body = {"extra_specs": {name: str(value) for name, value in specs.items()}}
-            await self.request(task, "POST", path, body)
+            await self.request(context, "POST", path, body)
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Convert properties to request body fields."""
-        del task
+        del context
         return {
             self.names.get(name, name): value
             for name, value in properties.items()
             if value is not None and name not in self.omitted_properties
         }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the resource with a POST and return its ID."""
-        body = await self.body(task, task.properties)
+        body = await self.body(context, context.properties)
         if "name" in self.properties:
-            body.setdefault("name", task.generated_name())
-        response = await self.request(task, "POST", self.path, {self.singular: body})
+            body.setdefault("name", context.generated_name())
+        response = await self.request(context, "POST", self.path, {self.singular: body})
         return str(response[self.singular]["id"])
 
-    async def adopt(self, task: ResourceContext) -> str:
+    async def adopt(self, context: ResourceContext) -> str:
         """Adopt the resource if the stack's project can see it and it is healthy."""
-        await self.check(task)
-        return task.id
+        await self.check(context)
+        return context.id
 
-    async def show(self, task: ResourceContext) -> dict[str, Any]:
+    async def show(self, context: ResourceContext) -> dict[str, Any]:
         """Fetch the resource from its service. Raises NotFound."""
-        document: dict[str, Any] = (await self.request(task, "GET", f"{self.path}/{task.id}"))[
+        document: dict[str, Any] = (await self.request(context, "GET", f"{self.path}/{context.id}"))[
             self.singular
         ]
         return document
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once the status is not busy. Raises Refused for a failed status."""
         if not self.busy:
             return True
-        current = await self.show(task)
+        current = await self.show(context)
         if current["status"] in self.failed:
             raise Refused("Failed", self.failure_reason(current))
         return current["status"] not in self.busy
@@ -105,43 +105,43 @@ class RestResource(ResourceType):
         fault = current.get("fault") or {}
         return str(fault.get("message") or f"the resource is in status {current['status']}")
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return current values of the scalar, updatable properties that the template sets."""
-        current, live_values = await self.show(task), dict[str, Any]()
+        current, live_values = await self.show(context), dict[str, Any]()
         for name, schema in self.properties.items():
-            now = current.get(self.names.get(name, name))
-            is_plain = schema.change == IN_PLACE and isinstance(now, (str, int, bool))
-            if is_plain and task.properties.get(name) is not None:
-                live_values[name] = now
+            live_value = current.get(self.names.get(name, name))
+            is_plain = schema.change == IN_PLACE and isinstance(live_value, (str, int, bool))
+            if is_plain and context.properties.get(name) is not None:
+                live_values[name] = live_value
         return live_values
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Send the changed properties to the service."""
-        if body := await self.body(task, changed):
-            await self.request(task, self.method, f"{self.path}/{task.id}", {self.singular: body})
+        if body := await self.body(context, changed):
+            await self.request(context, self.method, f"{self.path}/{context.id}", {self.singular: body})
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Delete the resource. Raises Conflict while another operation is in progress."""
-        if self.undeletable and (status := (await self.show(task))["status"]) in self.undeletable:
+        if self.undeletable and (status := (await self.show(context))["status"]) in self.undeletable:
             raise Conflict("Busy", f"the resource is in status {status}")
-        await self.request(task, "DELETE", f"{self.path}/{task.id}")
+        await self.request(context, "DELETE", f"{self.path}/{context.id}")
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True once the service no longer finds the resource."""
         try:
-            await self.show(task)
+            await self.show(context)
         except NotFound:
             return True
         return False
 
-    async def act(self, task: ResourceContext, action: str) -> None:
+    async def act(self, context: ResourceContext, action: str) -> None:
         """Verify on a check action that the resource exists and has not failed."""
         if action == CHECK:
-            await self.check(task)
+            await self.check(context)
 
-    async def check(self, task: ResourceContext) -> None:
+    async def check(self, context: ResourceContext) -> None:
         """Raise Refused if the resource is missing or has failed."""
-        current = await self.show(task)
+        current = await self.show(context)
         if self.failed and current["status"] in self.failed:
             raise Refused("Failed", self.failure_reason(current))
 
@@ -150,7 +150,7 @@ class RestResource(ResourceType):
     ) -> Row:
         """Mark changed attributes as unknown under both their API and Heat names."""
         names = {self.names.get(name, name) for name in changed}
-        names |= {name for name, other in self.attribute_fields.items() if other in names}
+        names |= {name for name, field_name in self.attribute_fields.items() if field_name in names}
         predicted_show = super().preview_attributes(
             current_attributes.get("show", {}), after, names
         )
@@ -159,8 +159,8 @@ class RestResource(ResourceType):
             "show": predicted_show,
         }
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the service's fields as attributes, with all of them under `show`."""
-        current = await self.show(task)
-        renamed = {name: current.get(other) for name, other in self.attribute_fields.items()}
+        current = await self.show(context)
+        renamed = {name: current.get(field_name) for name, field_name in self.attribute_fields.items()}
         return {**current, **renamed, "show": current}

@@ -57,15 +57,15 @@ class Router(NeutronResource):
         "ha": Property("boolean", change=REPLACE),
     }
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, resolving gateway network and subnet names to IDs."""
-        body = await super().body(task, properties)
+        body = await super().body(context, properties)
         gateway = dict(body.get("external_gateway_info") or {})
         if network := gateway.pop("network", None) or gateway.pop("network_id", None):
-            gateway["network_id"] = await self.network(task, network)
+            gateway["network_id"] = await self.network(context, network)
             if addresses := gateway.get("external_fixed_ips"):
                 gateway["external_fixed_ips"] = [
-                    await self.address(task, fixed_ip) for fixed_ip in addresses
+                    await self.address(context, fixed_ip) for fixed_ip in addresses
                 ]
             body["external_gateway_info"] = {
                 name: value for name, value in gateway.items() if value not in (None, [])
@@ -87,53 +87,53 @@ class RouterInterface(NeutronResource):
         "port_id": Property(change=REPLACE, refers="port", alias_of="port"),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Add the interface to the router and return a composite physical ID."""
-        properties = task.properties
-        router = await task.find(
+        properties = context.properties
+        router = await context.find(
             f"{BASE}/routers", "routers", properties["router"] or properties["router_id"]
         )
         if port := properties["port"] or properties["port_id"]:
-            leg = {"port_id": await task.find(f"{BASE}/ports", "ports", port)}
+            interface = {"port_id": await context.find(f"{BASE}/ports", "ports", port)}
         else:
-            leg = {
+            interface = {
                 "subnet_id": await self.subnet(
-                    task, properties["subnet"] or properties["subnet_id"]
+                    context, properties["subnet"] or properties["subnet_id"]
                 )
             }
-        await task.request("PUT", f"{BASE}/routers/{router}/add_router_interface", leg)
-        task.data |= {"router": router, "leg": leg}
-        return f"{router}:{next(iter(leg))}={next(iter(leg.values()))}"
+        await context.request("PUT", f"{BASE}/routers/{router}/add_router_interface", interface)
+        context.data |= {"router": router, "leg": interface}
+        return f"{router}:{next(iter(interface))}={next(iter(interface.values()))}"
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Remove the interface from the router."""
-        if "router" in task.data:
-            path = f"{BASE}/routers/{task.data['router']}/remove_router_interface"
-            await task.request("PUT", path, task.data["leg"])
+        if "router" in context.data:
+            path = f"{BASE}/routers/{context.data['router']}/remove_router_interface"
+            await context.request("PUT", path, context.data["leg"])
 
-    async def check(self, task: ResourceContext) -> None:
+    async def check(self, context: ResourceContext) -> None:
         """Raise NotFound if the router lacks the interface."""
-        (name, value), router = next(iter(task.data["leg"].items())), task.data["router"]
-        legs = (await task.request("GET", f"{BASE}/ports?device_id={router}"))["ports"]
-        attached_ids = {port["id"] for port in legs} | {
-            address["subnet_id"] for port in legs for address in port["fixed_ips"]
+        (name, value), router = next(iter(context.data["leg"].items())), context.data["router"]
+        router_ports = (await context.request("GET", f"{BASE}/ports?device_id={router}"))["ports"]
+        attached_ids = {port["id"] for port in router_ports} | {
+            address["subnet_id"] for port in router_ports for address in port["fixed_ips"]
         }
         if value not in attached_ids:
             raise NotFound("NotFound", f"the router has no interface with {name} {value}")
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the interface is missing."""
-        await self.check(task)
+        await self.check(context)
         return {}
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True, because removal is synchronous."""
-        del task
+        del context
         return True
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return no attributes."""
-        del task
+        del context
         return {}
 
 
@@ -146,45 +146,45 @@ class ExtraRouteSet(NeutronResource):
         "routes": Property("list", default=[], change=IN_PLACE, parts=ROUTE),
     }
 
-    async def _change_routes(self, task: ResourceContext, verb: str, routes: list[Any]) -> None:
+    async def _change_routes(self, context: ResourceContext, verb: str, routes: list[Any]) -> None:
         if routes:
-            path = f"{self.path}/{task.data['router']}/{verb}_extraroutes"
-            await task.request("PUT", path, {"router": {"routes": routes}})
+            path = f"{self.path}/{context.data['router']}/{verb}_extraroutes"
+            await context.request("PUT", path, {"router": {"routes": routes}})
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Add the routes to the router and return the router ID."""
-        router = await task.find(self.path, "routers", task.properties["router"])
-        task.data |= {"router": router, "routes": task.properties["routes"]}
-        await self._change_routes(task, "add", task.properties["routes"])
+        router = await context.find(self.path, "routers", context.properties["router"])
+        context.data |= {"router": router, "routes": context.properties["routes"]}
+        await self._change_routes(context, "add", context.properties["routes"])
         return router
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Remove the routes that the template dropped and add the new ones."""
         del changed
-        before, after = task.data["routes"], task.properties["routes"]
-        await self._change_routes(task, "remove", [route for route in before if route not in after])
-        await self._change_routes(task, "add", [route for route in after if route not in before])
-        task.data["routes"] = after
+        before, after = context.data["routes"], context.properties["routes"]
+        await self._change_routes(context, "remove", [route for route in before if route not in after])
+        await self._change_routes(context, "add", [route for route in after if route not in before])
+        context.data["routes"] = after
 
-    async def check(self, task: ResourceContext) -> None:
+    async def check(self, context: ResourceContext) -> None:
         """Raise NotFound if the router lacks any of the routes."""
-        now = (await self.show(task))["routes"]
-        for route in task.data["routes"]:
-            if route not in now:
+        live_routes = (await self.show(context))["routes"]
+        for route in context.data["routes"]:
+            if route not in live_routes:
                 raise NotFound("NotFound", f"the router has no route to {route['destination']}")
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if a route is missing."""
-        await self.check(task)
+        await self.check(context)
         return {}
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Remove the routes from the router."""
-        await self._change_routes(task, "remove", task.data["routes"])
+        await self._change_routes(context, "remove", context.data["routes"])
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True, because removal is synchronous."""
-        del task
+        del context
         return True
 
 
@@ -196,9 +196,9 @@ class ExtraRoute(ExtraRouteSet):
         **dict.fromkeys(ROUTE, Property(required=True, change=IN_PLACE)),
     }
 
-    def validate_properties(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+    def validate_properties(self, properties: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert them to those of a route set."""
-        route = self.validate_against(self.template_properties, properties, path)
+        route = self.validate_against(self.template_properties, properties, location)
         return {"router": route.pop("router_id"), "routes": [route]}
 
 
@@ -213,46 +213,46 @@ class RouterGateway(NeutronResource):
         "network_id": Property(change=REPLACE, refers="network", alias_of="network"),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Set the router's external gateway."""
-        properties = task.properties
-        router = await task.find(f"{BASE}/routers", "routers", properties["router_id"])
-        outer = await self.network(task, properties["network"] or properties["network_id"])
-        body = {"router": {"external_gateway_info": {"network_id": outer}}}
-        await task.request("PUT", f"{self.path}/{router}", body)
-        task.data |= {"router": router, "network": outer}
-        return f"{router}:{outer}"
+        properties = context.properties
+        router = await context.find(f"{BASE}/routers", "routers", properties["router_id"])
+        network_id = await self.network(context, properties["network"] or properties["network_id"])
+        body = {"router": {"external_gateway_info": {"network_id": network_id}}}
+        await context.request("PUT", f"{self.path}/{router}", body)
+        context.data |= {"router": router, "network": network_id}
+        return f"{router}:{network_id}"
 
-    async def _has(self, task: ResourceContext) -> bool:
-        router = (await task.request("GET", f"{self.path}/{task.data['router']}"))["router"]
+    async def _has(self, context: ResourceContext) -> bool:
+        router = (await context.request("GET", f"{self.path}/{context.data['router']}"))["router"]
         return bool(
-            (router["external_gateway_info"] or {}).get("network_id") == task.data["network"]
+            (router["external_gateway_info"] or {}).get("network_id") == context.data["network"]
         )
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Clear the gateway if it still uses this resource's network."""
-        if await self._has(task):
+        if await self._has(context):
             body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
-            await task.request("PUT", f"{self.path}/{task.data['router']}", body)
+            await context.request("PUT", f"{self.path}/{context.data['router']}", body)
 
-    async def check(self, task: ResourceContext) -> None:
+    async def check(self, context: ResourceContext) -> None:
         """Raise NotFound if the router has a different gateway or none."""
-        if not await self._has(task):
+        if not await self._has(context):
             raise NotFound("NotFound", "the router has a different external gateway or none")
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the gateway is missing."""
-        await self.check(task)
+        await self.check(context)
         return {}
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True, because removal is synchronous."""
-        del task
+        del context
         return True
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return no attributes."""
-        del task
+        del context
         return {}
 
 
@@ -285,13 +285,13 @@ class FloatingIP(NeutronResource):
         "dns_domain": Property(change=UNSUPPORTED),
     }
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, resolving network and subnet names to IDs."""
-        body = await super().body(task, properties)
+        body = await super().body(context, properties)
         if network := body.pop("floating_network", None) or body.pop("floating_network_id", None):
-            body["floating_network_id"] = await self.network(task, network)
+            body["floating_network_id"] = await self.network(context, network)
         if subnet := body.pop("floating_subnet", None):
-            body["subnet_id"] = await self.subnet(task, subnet)
+            body["subnet_id"] = await self.subnet(context, subnet)
         return body
 
 
@@ -306,40 +306,40 @@ class FloatingIPAssociation(NeutronResource):
         "fixed_ip_address": TEXT,
     }
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Associate the floating IP with the new port or fixed IP."""
         del changed
-        await self.create(task)
+        await self.create(context)
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Associate the floating IP with the port."""
-        where = {name: task.properties[name] for name in ("port_id", "fixed_ip_address")}
-        body = {"floatingip": {name: value for name, value in where.items() if value}}
-        await task.request("PUT", f"{self.path}/{task.properties['floatingip_id']}", body)
-        return str(task.properties["floatingip_id"])
+        target = {name: context.properties[name] for name in ("port_id", "fixed_ip_address")}
+        body = {"floatingip": {name: value for name, value in target.items() if value}}
+        await context.request("PUT", f"{self.path}/{context.properties['floatingip_id']}", body)
+        return str(context.properties["floatingip_id"])
 
-    def port(self, task: ResourceContext) -> Any:
+    def port(self, context: ResourceContext) -> Any:
         """Return the ID of the target port."""
-        return task.properties["port_id"]
+        return context.properties["port_id"]
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Disassociate the floating IP if it still maps to the target port."""
-        floating_ip = await self.show(task)
-        if floating_ip["port_id"] == self.port(task):
-            await task.request("PUT", f"{self.path}/{task.id}", {"floatingip": {"port_id": None}})
+        floating_ip = await self.show(context)
+        if floating_ip["port_id"] == self.port(context):
+            await context.request("PUT", f"{self.path}/{context.id}", {"floatingip": {"port_id": None}})
 
-    async def check(self, task: ResourceContext) -> None:
+    async def check(self, context: ResourceContext) -> None:
         """Raise NotFound if the floating IP no longer maps to the target port."""
-        if (await self.show(task))["port_id"] != self.port(task):
+        if (await self.show(context))["port_id"] != self.port(context):
             raise NotFound("NotFound", "the floating IP is no longer associated with the port")
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return the port that the floating IP currently maps to."""
-        return {"port_id": (await self.show(task))["port_id"]}
+        return {"port_id": (await self.show(context))["port_id"]}
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True, because disassociation is synchronous."""
-        del task
+        del context
         return True
 
 
@@ -357,42 +357,42 @@ class PortForward(NeutronResource):
         "protocol": Property(required=True, allowed=("tcp", "udp"), change=IN_PLACE),
     }
 
-    def _top(self, task: ResourceContext) -> str:
-        return f"{self.path}/{task.data['address']}/port_forwardings"
+    def _top(self, context: ResourceContext) -> str:
+        return f"{self.path}/{context.data['address']}/port_forwardings"
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the full request body. The internal port number defaults to the external one."""
-        port = await task.find(f"{BASE}/ports", "ports", properties["internal_port"])
-        same = ("internal_ip_address", "external_port", "protocol")
+        port = await context.find(f"{BASE}/ports", "ports", properties["internal_port"])
+        copied_names = ("internal_ip_address", "external_port", "protocol")
         number = properties["internal_port_number"] or properties["external_port"]
-        fields = {name: properties[name] for name in same}
+        fields = {name: properties[name] for name in copied_names}
         return {self.singular: {**fields, "internal_port_id": port, "internal_port": number}}
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the port forwarding under its floating IP."""
-        task.data["address"] = quote(task.properties["floating_ip"], safe="")
-        response = await task.request(
-            "POST", self._top(task), await self.body(task, task.properties)
+        context.data["address"] = quote(context.properties["floating_ip"], safe="")
+        response = await context.request(
+            "POST", self._top(context), await self.body(context, context.properties)
         )
         return str(response[self.singular]["id"])
 
-    async def show(self, task: ResourceContext) -> dict[str, Any]:
-        return dict((await task.request("GET", f"{self._top(task)}/{task.id}"))[self.singular])
+    async def show(self, context: ResourceContext) -> dict[str, Any]:
+        return dict((await context.request("GET", f"{self._top(context)}/{context.id}"))[self.singular])
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the port forwarding is missing."""
-        await self.show(task)
+        await self.show(context)
         return {}
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Send all properties again, regardless of which ones changed."""
         del changed
-        await task.request(
-            "PUT", f"{self._top(task)}/{task.id}", await self.body(task, task.properties)
+        await context.request(
+            "PUT", f"{self._top(context)}/{context.id}", await self.body(context, context.properties)
         )
 
-    async def remove(self, task: ResourceContext) -> None:
-        await task.request("DELETE", f"{self._top(task)}/{task.id}")
+    async def remove(self, context: ResourceContext) -> None:
+        await context.request("DELETE", f"{self._top(context)}/{context.id}")
 
 
 class ServerFloatingIP(FloatingIP):
@@ -403,13 +403,13 @@ class ServerFloatingIP(FloatingIP):
     attribute_fields: ClassVar = {"ip": "floating_ip_address", "pool": "floating_network_id"}
     attributes: ClassVar = {"ip": "the address", "pool": "its network"}
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body.
 
         `pool` names an external network and defaults to the first one in the cloud.
         """
-        pool = properties["pool"] or await external_network(task)
-        return {"floating_network_id": await self.network(task, pool)}
+        pool = properties["pool"] or await external_network(context)
+        return {"floating_network_id": await self.network(context, pool)}
 
 
 class ServerFloatingIPAssociation(FloatingIPAssociation):
@@ -420,25 +420,25 @@ class ServerFloatingIPAssociation(FloatingIPAssociation):
         "server_id": Property(required=True, change=IN_PLACE),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Associate the floating IP with the server's oldest port."""
-        properties = task.properties
-        ports = (await task.request("GET", f"{BASE}/ports?device_id={properties['server_id']}"))[
+        properties = context.properties
+        ports = (await context.request("GET", f"{BASE}/ports?device_id={properties['server_id']}"))[
             "ports"
         ]
         if not ports:
             raise NotFound("NotFound", f"the server {properties['server_id']} has no port")
         port = min(ports, key=lambda candidate: (candidate["created_at"], candidate["id"]))["id"]
-        floating_ip_id = await task.find(self.path, "floatingips", properties["floating_ip"])
-        await task.request(
+        floating_ip_id = await context.find(self.path, "floatingips", properties["floating_ip"])
+        await context.request(
             "PUT", f"{self.path}/{floating_ip_id}", {"floatingip": {"port_id": port}}
         )
-        task.data["port"] = port
+        context.data["port"] = port
         return floating_ip_id
 
-    def port(self, task: ResourceContext) -> Any:
+    def port(self, context: ResourceContext) -> Any:
         """Return the ID of the port chosen at creation."""
-        return task.data.get("port")
+        return context.data.get("port")
 
 
 KINDS = {

@@ -49,58 +49,58 @@ class AutoScalingGroup(ResourceGroup):
         "refs_map": "the reference IDs of the members, by member name",
     }
 
-    def validate_properties(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+    def validate_properties(self, properties: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, including the consistency of the size bounds."""
-        validated = super().validate_properties(properties, path)
-        least, most = validated["min_size"], validated["max_size"]
-        if UNKNOWN in (least, most, validated["desired_capacity"]):
+        validated = super().validate_properties(properties, location)
+        minimum, maximum = validated["min_size"], validated["max_size"]
+        if UNKNOWN in (minimum, maximum, validated["desired_capacity"]):
             return validated
-        if not 0 <= least <= most <= GROUP_MAX:
+        if not 0 <= minimum <= maximum <= GROUP_MAX:
             raise TemplateFault(
                 "MinSize can not be greater than MaxSize, and MaxSize can not be greater than "
                 f"{GROUP_MAX}",
-                path,
+                location,
             )
         desired_capacity = validated["desired_capacity"]
-        if desired_capacity is not None and not least <= desired_capacity <= most:
-            raise TemplateFault("DesiredCapacity must be between MinSize and MaxSize", path)
+        if desired_capacity is not None and not minimum <= desired_capacity <= maximum:
+            raise TemplateFault("DesiredCapacity must be between MinSize and MaxSize", location)
         return validated
 
-    def size(self, task: ResourceContext) -> int:
+    def size(self, context: ResourceContext) -> int:
         """Return the target number of members, clamped to the group's bounds."""
-        properties = task.properties
-        desired_size = task.data.get("size", properties["desired_capacity"])
+        properties = context.properties
+        desired_size = context.data.get("size", properties["desired_capacity"])
         return int(max(properties["min_size"], min(properties["max_size"], desired_size or 0)))
 
-    def policy(self, task: ResourceContext) -> Mapping[str, Any]:
+    def policy(self, context: ResourceContext) -> Mapping[str, Any]:
         """Return the update policy, giving priority to the `rolling_updates` property."""
-        rolling_updates = task.properties.get("rolling_updates")
-        return super().policy(task) if rolling_updates is None else {ROLLING: rolling_updates}
+        rolling_updates = context.properties.get("rolling_updates")
+        return super().policy(context) if rolling_updates is None else {ROLLING: rolling_updates}
 
-    def members(self, task: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
+    def members(self, context: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
         """Describe the members as a ResourceGroup does. The oldest members are removed last."""
-        definition = task.data.get(MEMBER_DEFINITION) or task.properties["resource"]
-        return self.size(task), definition, "%index%", set()
+        definition = context.data.get(MEMBER_DEFINITION) or context.properties["resource"]
+        return self.size(context), definition, "%index%", set()
 
-    def resources(self, task: ResourceContext) -> dict[str, Any]:
+    def resources(self, context: ResourceContext) -> dict[str, Any]:
         """Return the member definitions by name. Pinned members keep their definition."""
-        pinned = task.data.get(PINNED, {})
-        members = super().resources(task)
+        pinned = context.data.get(PINNED, {})
+        members = super().resources(context)
         return {name: pinned.get(name, definition) for name, definition in members.items()}
 
-    async def plan(self, task: ResourceContext) -> None:
+    async def plan(self, context: ResourceContext) -> None:
         """Plan the members, reverting to the previous size if the last resize failed."""
-        before = task.data.pop("before", None)
-        if task.row["status"] == stacks.FAILED and before is not None:
-            task.data["size"] = before
-        if pinned := task.data.get(PINNED):
-            names = {row["name"] for row in await self.member_rows(task)}
-            task.data[PINNED] = {name: pinned[name] for name in pinned.keys() & names}
-        await super().plan(task)
+        before = context.data.pop("before", None)
+        if context.row["status"] == stacks.FAILED and before is not None:
+            context.data["size"] = before
+        if pinned := context.data.get(PINNED):
+            names = {row["name"] for row in await self.member_rows(context)}
+            context.data[PINNED] = {name: pinned[name] for name in pinned.keys() & names}
+        await super().plan(context)
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the group's attributes, including `current_size`."""
-        attributes = await super().get_attributes(task)
+        attributes = await super().get_attributes(context)
         return {**attributes, "current_size": len(attributes["refs"])}
 
 
@@ -121,9 +121,9 @@ class ScalingPolicy(Handle):
         "signal_url": "the same",
     }
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the signal URL as both `alarm_url` and `signal_url`."""
-        return dict.fromkeys(("alarm_url", "signal_url"), self.url(task))
+        return dict.fromkeys(("alarm_url", "signal_url"), self.url(context))
 
     def handle_signal(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
         """Accept any signal, except one that reports a state other than `alarm`."""
@@ -132,17 +132,17 @@ class ScalingPolicy(Handle):
             raise Refused("NoAction", f"there is nothing to do for an alarm in state {state[:40]}")
         return data, "alarm state changed"
 
-    async def apply_signal(self, db: Connection, task: ResourceContext) -> None:
+    async def apply_signal(self, db: Connection, context: ResourceContext) -> None:
         """Resize the group, unless it is in its cooldown period."""
-        row, owner = await _group(db, task)
-        service, properties = task.service, task.properties
+        row, stack = await _group(db, context)
+        service, properties = context.service, context.properties
         since_s = (service.now_us() - row["data"].get("scaled_us", 0)) / 1e6
         if since_s < max(properties["cooldown"] or 0, row["properties"]["cooldown"] or 0):
             return
-        group = ResourceContext(service, owner, row, row["properties"])
-        reached = group.data.pop("before", None)
-        if row["status"] == stacks.FAILED and reached is not None:
-            group.data["size"] = reached
+        group = ResourceContext(service, stack, row, row["properties"])
+        size_before_failure = group.data.pop("before", None)
+        if row["status"] == stacks.FAILED and size_before_failure is not None:
+            group.data["size"] = size_before_failure
         before = GROUP.size(group)
         group.data["size"] = after = adjusted_size(before, properties)
         after = group.data["size"] = GROUP.size(group)
@@ -154,61 +154,61 @@ class ScalingPolicy(Handle):
         columns = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS, "data": group.data}
         await rows.update(db, stacks.RESOURCES, row["id"], columns)
         await stacks.record_event(
-            db, service, owner, {**row, **columns, "reason": f"{before} -> {after}"}
+            db, service, stack, {**row, **columns, "reason": f"{before} -> {after}"}
         )
         while True:  # Mark every enclosing stack as updating too.
             changes: Row = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
             changes |= {"reason": f"{row['name']} is scaled", "started_us": service.now_us()}
             # On failure, roll back to this definition, not an older one.
-            changes["previous_definition"] = owner["definition"]
-            await stacks.change(db, service, owner, **changes)
-            if owner["owner_id"] is None:
+            changes["previous_definition"] = stack["definition"]
+            await stacks.change(db, service, stack, **changes)
+            if stack["owner_id"] is None:
                 break
-            inside, owner = owner["id"], await stacks.get(db, owner["owner_id"])
-            _check_scalable(owner)
-            resource_rows = await stacks.resources_of(db, owner["id"])
+            nested_id, stack = stack["id"], await stacks.get(db, stack["owner_id"])
+            _check_scalable(stack)
+            resource_rows = await stacks.resources_of(db, stack["id"])
             for resource_row in resource_rows:
-                if resource_row["physical_id"] == inside:
-                    again = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
-                    await rows.update(db, stacks.RESOURCES, resource_row["id"], again)
-        await stacks.enqueue(db, service, owner)
+                if resource_row["physical_id"] == nested_id:
+                    updating = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
+                    await rows.update(db, stacks.RESOURCES, resource_row["id"], updating)
+        await stacks.enqueue(db, service, stack)
 
 
-async def _group(db: Connection, task: ResourceContext) -> tuple[Row, Row]:
+async def _group(db: Connection, context: ResourceContext) -> tuple[Row, Row]:
     """Return the rows of the group that a policy scales and of its idle stack.
 
     Raises:
         NotFound: The project has no such group.
         Refused: The stack's state does not allow scaling.
     """
-    name = task.properties["auto_scaling_group_id"]
+    name = context.properties["auto_scaling_group_id"]
     matches = [
         row
         for row in await rows.filter_in(db, stacks.RESOURCES, "physical_id", [name], "created_us")
         if row["resolved_type"] in {"OS::Heat::AutoScalingGroup", AMAZON_GROUP}
         and not row["replaced"]
     ]
-    owner = await stacks.get(db, matches[0]["stack_id"]) if matches else None
-    if owner is None or owner["project_id"] != task.stack["project_id"]:
+    stack = await stacks.get(db, matches[0]["stack_id"]) if matches else None
+    if stack is None or stack["project_id"] != context.stack["project_id"]:
         raise NotFound("NotFound", f"there is no group {name[:80]}")
-    _check_scalable(owner)
-    return matches[0], owner
+    _check_scalable(stack)
+    return matches[0], stack
 
 
-def _check_scalable(owner: Row) -> None:
+def _check_scalable(stack: Row) -> None:
     """Raise Refused if the stack's state does not allow scaling.
 
     This covers stacks that are being changed, deleted, suspended or partly restored, so that an
     alarm cannot revive them.
     """
-    if owner["status"] == stacks.IN_PROGRESS:
-        raise Refused("ActionInProgress", f"{owner['name']} is currently being changed")
-    is_half_restored = restore.order_of(owner["definition"]).get("mark")
-    if owner["action"] in {stacks.DELETE, stacks.SUSPEND} or is_half_restored:
-        raise Refused("NoAction", f"{owner['name']} is in {owner['action']}_{owner['status']}")
-    if _has_unfinished_update(owner):  # Scaling would resume the update, including its deletions.
+    if stack["status"] == stacks.IN_PROGRESS:
+        raise Refused("ActionInProgress", f"{stack['name']} is currently being changed")
+    is_half_restored = restore.order_of(stack["definition"]).get("mark")
+    if stack["action"] in {stacks.DELETE, stacks.SUSPEND} or is_half_restored:
+        raise Refused("NoAction", f"{stack['name']} is in {stack['action']}_{stack['status']}")
+    if _has_unfinished_update(stack):  # Scaling would resume the update, including its deletions.
         text = (
-            f"Cannot scale a group of stack {owner['name']}: its last update failed or was "
+            f"Cannot scale a group of stack {stack['name']}: its last update failed or was "
             "cancelled. Update the stack first."
         )
         raise Refused("NoAction", text)
@@ -233,9 +233,9 @@ def adjusted_size(size: int, policy: Mapping[str, Any]) -> int:
         return size + int(step)
     delta = size * step / 100
     rounded = math.copysign(math.floor(abs(delta)) if abs(delta) >= 1 else 1, step)
-    least = policy["min_adjustment_step"]
-    if least and abs(rounded) < least:
-        rounded = math.copysign(least, step)
+    minimum = policy["min_adjustment_step"]
+    if minimum and abs(rounded) < minimum:
+        rounded = math.copysign(minimum, step)
     return size + int(rounded)
 
 

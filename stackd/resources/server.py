@@ -121,13 +121,13 @@ class Server(RestResource):
         "tags": "",
     }
 
-    def validate_properties(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+    def validate_properties(self, properties: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, rejecting combinations that would be ignored.
 
         A port has its own security groups, and `allocate_network` excludes all other network
         settings.
         """
-        validated = super().validate_properties(properties, path)
+        validated = super().validate_properties(properties, location)
         networks = validated["networks"] if isinstance(validated["networks"], list) else []
         known_networks = [entry for entry in networks if entry is not UNKNOWN]
         if (
@@ -136,7 +136,7 @@ class Server(RestResource):
         ):
             raise TemplateFault(
                 "allocate_network cannot be combined with other network settings",
-                f"{path}.networks",
+                f"{location}.networks",
             )
         has_groups = validated["security_groups"] and validated["security_groups"] is not UNKNOWN
         if has_groups and any(map(is_port, known_networks)):
@@ -144,7 +144,7 @@ class Server(RestResource):
                 "Cannot define the following properties at the same time: security_groups, "
                 "networks/port"
             )
-            raise TemplateFault(text, path, kind="ResourcePropertyConflict")
+            raise TemplateFault(text, location, kind="ResourcePropertyConflict")
         return validated
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
@@ -193,20 +193,20 @@ class Server(RestResource):
             if mapping is not UNKNOWN
         )
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Resolve all references to IDs and request the server."""
-        properties = task.properties
-        task.data["ports"] = []
+        properties = context.properties
+        context.data["ports"] = []
         networks = properties["networks"] or ()
         body: dict[str, Any] = {
-            "name": properties["name"] or task.generated_name(),
-            "flavorRef": await flavor(task, properties["flavor"]),
+            "name": properties["name"] or context.generated_name(),
+            "flavorRef": await flavor(context, properties["flavor"]),
             "networks": allocated(networks)
-            or [await network_request(task, entry) for entry in networks],
+            or [await network_request(context, entry) for entry in networks],
             "metadata": as_strings(properties["metadata"]),
         }
         if properties["image"]:
-            body["imageRef"] = await image(task, properties["image"])
+            body["imageRef"] = await image(context, properties["image"])
         for name in ("key_name", "availability_zone", "config_drive"):
             # Templates often use an empty string as the default.
             if properties[name] not in {None, ""}:
@@ -218,11 +218,11 @@ class Server(RestResource):
             body["security_groups"] = [
                 {"name": group_name} for group_name in properties["security_groups"]
             ]
-        if disks := await block_device_mappings(task):
+        if disks := await block_device_mappings(context):
             body["block_device_mapping_v2"] = disks
         if properties["user_data_format"] == AGENT:
-            task.data["secret"] = wait_conditions.secret(task)
-        if text := await self._encoded_user_data(task):
+            context.data["secret"] = wait_conditions.secret(context)
+        if text := await self._encoded_user_data(context):
             body["user_data"] = text
         if files := properties["personality"]:
             body["personality"] = [
@@ -232,192 +232,192 @@ class Server(RestResource):
         request: dict[str, Any] = {"server": body}
         if properties["scheduler_hints"]:
             request["os:scheduler_hints"] = properties["scheduler_hints"]
-        server_id = await launch(task, request)
+        server_id = await launch(context, request)
         if properties["tags"]:
-            await self._tag(task, server_id, properties["tags"])
+            await self._tag(context, server_id, properties["tags"])
         return server_id
 
-    async def _encoded_user_data(self, task: ResourceContext) -> str:
+    async def _encoded_user_data(self, context: ResourceContext) -> str:
         """Return the user data in its configured format, encoded as base64."""
-        properties = task.properties
+        properties = context.properties
         text = (
-            await self._user_data(task, properties["user_data"]) if properties["user_data"] else ""
+            await self._user_data(context, properties["user_data"]) if properties["user_data"] else ""
         )
         if properties["user_data_format"] == CFNTOOLS:
-            text = user_data.as_script(text, task.row["metadata"])
+            text = user_data.as_script(text, context.row["metadata"])
         elif properties["user_data_format"] == AGENT:
-            text = user_data.with_agent(text, wait_conditions.url(task))
+            text = user_data.with_agent(text, wait_conditions.url(context))
         return encoded(text)
 
-    async def _tag(self, task: ResourceContext, name: str, tags: Sequence[str]) -> None:
-        await task.request("PUT", f"{self.path}/{name}/tags", {"tags": tags}, version=TAGGED)
+    async def _tag(self, context: ResourceContext, server_id: str, tags: Sequence[str]) -> None:
+        await context.request("PUT", f"{self.path}/{server_id}/tags", {"tags": tags}, version=TAGGED)
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True once the server is deleted, and then delete its implicit ports."""
-        if not await super().is_deleted(task):
+        if not await super().is_deleted(context):
             return False
-        await delete_implicit_ports(task)
+        await delete_implicit_ports(context)
         return True
 
-    async def _user_data(self, task: ResourceContext, value: str) -> str:
+    async def _user_data(self, context: ResourceContext, value: str) -> str:
         """Return the software config with ID `value`, or else `value` itself."""
         path = (
-            f"/orchestration/v1/{task.stack['project_id']}/software_configs/{quote(value, safe='')}"
+            f"/orchestration/v1/{context.stack['project_id']}/software_configs/{quote(value, safe='')}"
         )
         if len(value) != 36 or " " in value:
             return value
         try:
-            return str((await task.request("GET", path))["software_config"]["config"])
+            return str((await context.request("GET", path))["software_config"]["config"])
         except NotFound:
             return value
 
-    async def release_for_replacement(self, task: ResourceContext) -> bool:
+    async def release_for_replacement(self, context: ResourceContext) -> bool:
         """Detach the template's ports for a replacement, and return True when done.
 
         A port belongs to one server at a time. A failed server releases its ports only when it is
         deleted.
         """
-        template_ports = {entry.get("port") for entry in task.properties["networks"] or ()} - {None}
+        template_ports = {entry.get("port") for entry in context.properties["networks"] or ()} - {None}
         if not template_ports:
             return True
-        if (await self.show(task))["status"] in self.failed:
-            policy = task.row["deletion_policy"]
-            if policy != "Delete" and (task.row["action"], task.row["status"]) != (CREATE, FAILED):
+        if (await self.show(context))["status"] in self.failed:
+            policy = context.row["deletion_policy"]
+            if policy != "Delete" and (context.row["action"], context.row["status"]) != (CREATE, FAILED):
                 text = (
                     "the failed server still holds its ports and its deletion policy is "
                     f"{policy}; repair or delete the server manually"
                 )
                 raise Refused("Refused", text)
             with contextlib.suppress(Conflict):
-                await self.remove(task)
+                await self.remove(context)
             return False
-        path = f"{self.path}/{task.id}/os-interface"
+        path = f"{self.path}/{context.id}/os-interface"
         ports = [
             interface["port_id"]
-            for interface in (await task.request("GET", path))["interfaceAttachments"]
+            for interface in (await context.request("GET", path))["interfaceAttachments"]
         ]
         attached_ports = [port_id for port_id in ports if port_id in template_ports]
         if attached_ports:
             with contextlib.suppress(Conflict):  # The server is busy.
-                await task.request("DELETE", f"{path}/{attached_ports[0]}")
+                await context.request("DELETE", f"{path}/{attached_ports[0]}")
         return not attached_ports
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Advance pending changes and return True once all of them are complete.
 
         A resize follows a rebuild, because a server performs one operation at a time.
         """
-        server = await self.show(task)
+        server = await self.show(context)
         if server["status"] == "VERIFY_RESIZE":
-            await task.request("POST", f"{self.path}/{task.id}/action", {"confirmResize": None})
+            await context.request("POST", f"{self.path}/{context.id}/action", {"confirmResize": None})
             return False
-        flavor_id = task.data.get("flavor", server["flavor"]["id"])
+        flavor_id = context.data.get("flavor", server["flavor"]["id"])
         if (
             server["status"] not in {*self.busy, *self.failed}
             and server["flavor"]["id"] != flavor_id
         ):
-            await self._resize(task, flavor_id)
+            await self._resize(context, flavor_id)
             return False
-        if not (await super().check_create_complete(task) and await sync_interfaces(task)):
+        if not (await super().check_create_complete(context) and await sync_interfaces(context)):
             return False
         # A password change calls the host, so it runs after everything else.
-        if task.data.get("password"):
-            body = {"changePassword": {"adminPass": task.properties["admin_pass"]}}
-            await task.request("POST", f"{self.path}/{task.id}/action", body)
+        if context.data.get("password"):
+            body = {"changePassword": {"adminPass": context.properties["admin_pass"]}}
+            await context.request("POST", f"{self.path}/{context.id}/action", body)
         return True
 
-    async def _resize(self, task: ResourceContext, size: str) -> None:
-        body = {"resize": {"flavorRef": size}}
-        await task.request("POST", f"{self.path}/{task.id}/action", body)
+    async def _resize(self, context: ResourceContext, flavor_id: str) -> None:
+        body = {"resize": {"flavorRef": flavor_id}}
+        await context.request("POST", f"{self.path}/{context.id}/action", body)
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the name, metadata, tags, interfaces, image and flavor."""
         if changed.get("name"):
-            await super().update(task, {"name": changed["name"]})
+            await super().update(context, {"name": changed["name"]})
         # Metadata cannot change while another operation is running.
         if "metadata" in changed:
             body = {"metadata": as_strings(changed["metadata"])}
-            await task.request("PUT", f"{self.path}/{task.id}/metadata", body)
+            await context.request("PUT", f"{self.path}/{context.id}/metadata", body)
         if "tags" in changed:
-            await self._tag(task, task.id, changed["tags"] or [])
+            await self._tag(context, context.id, changed["tags"] or [])
         if "networks" in changed:
             networks = changed["networks"] or ()
-            await plan_interfaces(task, () if allocated(networks) else networks)
-        task.data.pop("flavor", None)
-        task.data["password"] = bool(changed.get("admin_pass"))
-        properties, rebuild = task.properties, dict[str, Any]()
+            await plan_interfaces(context, () if allocated(networks) else networks)
+        context.data.pop("flavor", None)
+        context.data["password"] = bool(changed.get("admin_pass"))
+        properties, rebuild = context.properties, dict[str, Any]()
         if "user_data" in changed and properties["user_data_update_policy"] == REBUILD:
-            rebuild["user_data"] = await self._encoded_user_data(task) or None
+            rebuild["user_data"] = await self._encoded_user_data(context) or None
         if rebuild or "image" in changed:
-            rebuild["imageRef"] = await image(task, properties["image"])
+            rebuild["imageRef"] = await image(context, properties["image"])
             if properties["image_update_policy"] == REBUILD_PRESERVE_EPHEMERAL:
                 rebuild["preserve_ephemeral"] = True
             path, version = (
-                f"{self.path}/{task.id}/action",
+                f"{self.path}/{context.id}/action",
                 EXTENDED_MICROVERSION if "user_data" in rebuild else "",
             )
-            await task.request("POST", path, {"rebuild": rebuild}, version=version)
+            await context.request("POST", path, {"rebuild": rebuild}, version=version)
         if "flavor" in changed:
-            size = await flavor(task, changed["flavor"])
+            flavor_id = await flavor(context, changed["flavor"])
             if rebuild:
-                task.data["flavor"] = size
+                context.data["flavor"] = flavor_id
             else:
-                await self._resize(task, size)
+                await self._resize(context, flavor_id)
 
-    async def read(self, db: Connection, task: ResourceContext) -> dict[str, Any]:
+    async def read(self, db: Connection, context: ResourceContext) -> dict[str, Any]:
         """Return the metadata and deployments for the guest agent.
 
         See `stackd.resources.deployment`.
         """
         table = software_deployments.TABLE
-        conditions = (table.c.server_id == task.id, table.c.project_id == task.stack["project_id"])
+        conditions = (table.c.server_id == context.id, table.c.project_id == context.stack["project_id"])
         deployment_rows = await rows.fetch_all(
             db, sa.select(table).where(*conditions).order_by(table.c.created_us)
         )
         return {
-            **task.row["metadata"],
+            **context.row["metadata"],
             "deployments": await software_deployments.agent_configs(db, deployment_rows),
         }
 
-    async def act(self, task: ResourceContext, action: str) -> None:
+    async def act(self, context: ResourceContext, action: str) -> None:
         """Start a check, snapshot, suspend or resume, unless it is unnecessary.
 
         Raises:
             Unavailable: The server has a task in progress, possibly from a cancelled action.
         """
         if action == CHECK:
-            await self.check(task)
+            await self.check(context)
             return
-        server = await self.show(task)
-        if doing := server["OS-EXT-STS:task_state"]:
-            raise Unavailable("Busy", f"the server is in task state {doing}")
+        server = await self.show(context)
+        if task_state := server["OS-EXT-STS:task_state"]:
+            raise Unavailable("Busy", f"the server is in task state {task_state}")
         if action == SNAPSHOT:
-            await self._snapshot(task)
+            await self._snapshot(context)
         elif server["status"] != STATUS_AFTER_ACTION[action]:
-            await task.request("POST", f"{self.path}/{task.id}/action", {action.lower(): None})
+            await context.request("POST", f"{self.path}/{context.id}/action", {action.lower(): None})
 
-    async def _snapshot(self, task: ResourceContext) -> None:
+    async def _snapshot(self, context: ResourceContext) -> None:
         """Create an image of the server, unless it boots from a volume."""
-        task.data.pop("snapshot", None)
-        if task.properties["image"]:
-            name = f"{task.generated_name()}-{task.stack['revision']}"
-            await task.request(
-                "POST", f"{self.path}/{task.id}/action", {"createImage": {"name": name}}
+        context.data.pop("snapshot", None)
+        if context.properties["image"]:
+            name = f"{context.generated_name()}-{context.stack['revision']}"
+            await context.request(
+                "POST", f"{self.path}/{context.id}/action", {"createImage": {"name": name}}
             )
-            snapshot = {"path": IMAGES, "id": await image(task, name), "property": "image"}
-            task.data["snapshot"] = {**snapshot, "instead_of": {"image": task.properties["image"]}}
+            snapshot = {"path": IMAGES, "id": await image(context, name), "property": "image"}
+            context.data["snapshot"] = {**snapshot, "instead_of": {"image": context.properties["image"]}}
 
-    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True if the server or its snapshot image has the expected status."""
         if action == SNAPSHOT:
-            snapshot = task.data.get("snapshot")
+            snapshot = context.data.get("snapshot")
             if snapshot is None:
                 return True
-            status = (await task.request("GET", f"{IMAGES}/{snapshot['id']}"))["status"]
+            status = (await context.request("GET", f"{IMAGES}/{snapshot['id']}"))["status"]
             if status in {"killed", "deleted"}:
                 raise Refused("Failed", f"its image is in status {status}")
             return bool(status == "active")
-        server = await self.show(task)
+        server = await self.show(context)
         if server["status"] in self.failed:
             raise Refused("Failed", self.failure_reason(server))
         return action == CHECK or server["status"] == STATUS_AFTER_ACTION[action]
@@ -426,14 +426,14 @@ class Server(RestResource):
         self, attributes: Row, after: Mapping[str, Any], changed: Collection[str]
     ) -> Row:
         """Predict the attributes after an update. New networks change the addresses."""
-        more = ("addresses", "first_address") if "networks" in changed else ()
-        return super().preview_attributes(attributes, after, {*changed, *more})
+        address_attributes = ("addresses", "first_address") if "networks" in changed else ()
+        return super().preview_attributes(attributes, after, {*changed, *address_attributes})
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the attributes, with addresses in the formats that templates use."""
-        server = await self.show(task)
+        server = await self.show(context)
         interfaces_by_mac = {
-            interface["mac_addr"]: interface for interface in await attached_interfaces(task)
+            interface["mac_addr"]: interface for interface in await attached_interfaces(context)
         }
         addresses, names = {}, dict[str, str]()
         for network, entries in server["addresses"].items():
@@ -445,41 +445,41 @@ class Server(RestResource):
                 {**entry, "port": port} for entry, port in zip(entries, ports, strict=True)
             ]
             names |= {interface["net_id"]: network for interface in interfaces if interface}
-        plain = {
+        ips_by_network = {
             network: [entry["addr"] for entry in entries] for network, entries in addresses.items()
         }
-        first = next((address for entries in plain.values() for address in entries), "")
-        for by_network in (addresses, plain):
+        first = next((address for entries in ips_by_network.values() for address in entries), "")
+        for by_network in (addresses, ips_by_network):
             by_network.update({network: by_network[name] for network, name in names.items()})
         return {
             "addresses": addresses,
-            "networks": plain,
+            "networks": ips_by_network,
             "first_address": first,
             "accessIPv4": server.get("accessIPv4", ""),
             "accessIPv6": server.get("accessIPv6", ""),
             "instance_name": server.get("OS-EXT-SRV-ATTR:instance_name", ""),
             "name": server["name"],
-            "tags": task.properties.get("tags") or [],
+            "tags": context.properties.get("tags") or [],
             "show": server,
         }
 
 
-async def launch(task: ResourceContext, request: Mapping[str, Any]) -> str:
+async def launch(context: ResourceContext, request: Mapping[str, Any]) -> str:
     """Create a server with a microversion that supports the request; return its ID."""
     body = dict(request["server"])
     networks, disks = body.pop("networks", []), body.get("block_device_mapping_v2", ())
     volumes = [disk["uuid"] for disk in disks if disk["source_type"] == "volume" and "uuid" in disk]
-    is_newer = (
-        any([await is_shared(task, volume_id) for volume_id in volumes])
+    needs_microversion = (
+        any([await is_shared(context, volume_id) for volume_id in volumes])
         or isinstance(networks, str)
         or any("tag" in network for network in networks)
         or any("volume_type" in disk for disk in disks)
     )
-    if networks or is_newer:
+    if networks or needs_microversion:
         body["networks"] = networks or "auto"
-    final_request, version = {**request, "server": body}, EXTENDED_MICROVERSION if is_newer else ""
+    final_request, version = {**request, "server": body}, EXTENDED_MICROVERSION if needs_microversion else ""
     return str(
-        (await task.request("POST", Server.path, final_request, version=version))["server"]["id"]
+        (await context.request("POST", Server.path, final_request, version=version))["server"]["id"]
     )
 
 

@@ -10,10 +10,10 @@ from stackd.resources.base import (
 from stackd.resources.volume import image
 
 
-async def block_device_mappings(task: ResourceContext) -> list[dict[str, Any]]:
+async def block_device_mappings(context: ResourceContext) -> list[dict[str, Any]]:
     """Return the block device mappings of both template formats in the v2 format."""
     disks: list[dict[str, Any]] = []
-    for mapping in task.properties["block_device_mapping"] or ():
+    for mapping in context.properties["block_device_mapping"] or ():
         source = "snapshot" if mapping.get("snapshot_id") else "volume"
         disks.append(
             {
@@ -26,26 +26,26 @@ async def block_device_mappings(task: ResourceContext) -> list[dict[str, Any]]:
                 "delete_on_termination": mapping.get("delete_on_termination", False),
             }
         )
-    for mapping in task.properties["block_device_mapping_v2"] or ():
+    for mapping in context.properties["block_device_mapping_v2"] or ():
         sources = ("volume_id", "snapshot_id", "image", "image_id")
         source = next((name for name in sources if mapping.get(name)), "blank")
         uuid = mapping.get(source)
         if source.startswith("image"):
-            uuid, source = await image(task, uuid), "image"
+            uuid, source = await image(context, uuid), "image"
         disk = {"source_type": source.removesuffix("_id"), "uuid": uuid}
         disk |= {"destination_type": "volume", "delete_on_termination": False}
         disk["boot_index"] = -1 if source == "blank" else 0
-        size, form = mapping.get("ephemeral_size"), mapping.get("ephemeral_format")
+        size, guest_format = mapping.get("ephemeral_size"), mapping.get("ephemeral_format")
         if mapping.get("swap_size"):
-            size, form = mapping["swap_size"], "swap"
+            size, guest_format = mapping["swap_size"], "swap"
         # A local disk, taken from the flavor's allowance.
-        if source == "blank" and (size or form):
+        if source == "blank" and (size or guest_format):
             disk |= {"destination_type": "local", "delete_on_termination": True}
-            disk |= {"volume_size": size, "guest_format": form}
-        same = ("device_name", "device_type", "disk_bus", "boot_index", "volume_size")
-        same_too = ("volume_type", "delete_on_termination")
+            disk |= {"volume_size": size, "guest_format": guest_format}
+        copied_names = ("device_name", "device_type", "disk_bus", "boot_index", "volume_size")
+        copied_options = ("volume_type", "delete_on_termination")
         disks.append(
             disk
-            | {name: mapping[name] for name in (*same, *same_too) if mapping.get(name) is not None}
+            | {name: mapping[name] for name in (*copied_names, *copied_options) if mapping.get(name) is not None}
         )
     return [{name: value for name, value in disk.items() if value is not None} for disk in disks]

@@ -31,15 +31,15 @@ class ServerGroup(RestResource):
         ),
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the group with exactly one policy and optional rules."""
-        properties = task.properties
+        properties = context.properties
         if len(properties["policies"]) != 1:
             raise Refused("Refused", "a group must have exactly one policy")
         body = {
-            "name": properties["name"] or task.generated_name(),
+            "name": properties["name"] or context.generated_name(),
             "policy": properties["policies"][0],
         }
         body |= {"rules": properties["rules"]} if properties["rules"] else {}
-        response = await task.request("POST", self.path, {self.singular: body}, version=RULED)
+        response = await context.request("POST", self.path, {self.singular: body}, version=RULED)
         return str(response[self.singular]["id"])

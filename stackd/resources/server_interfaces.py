@@ -20,92 +20,92 @@ from stackd.resources.server_properties import (
 )
 
 
-async def network_request(task: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:
+async def network_request(context: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:
     """Build one `networks` entry for the Compute API.
 
     If the entry specifies more than a network and address, it uses a port. A port created here
     is deleted with the server.
     """
     spec, tag = (
-        await resolve_network_spec(task, entry),
+        await resolve_network_spec(context, entry),
         {"tag": entry["tag"]} if entry.get("tag") else {},
     )
     if spec.port or spec.subnet or entry.get("floating_ip") or entry.get("port_extra_properties"):
-        return {"port": await _port(task, spec, entry), **tag}
+        return {"port": await _port(context, spec, entry), **tag}
     return {"uuid": spec.network, **tag} | ({"fixed_ip": spec.address} if spec.address else {})
 
 
-async def _port(task: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]) -> str:
+async def _port(context: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]) -> str:
     """Return the interface's port ID, associating the entry's floating IP, if any."""
-    port = spec.port or await _create_port(task, spec, entry)
+    port = spec.port or await _create_port(context, spec, entry)
     if entry.get("floating_ip"):
         path, body = f"{NETWORKS}/floatingips/{entry['floating_ip']}", {"port_id": port}
-        await task.request("PUT", path, {"floatingip": body})
+        await context.request("PUT", path, {"floatingip": body})
     return port
 
 
-async def _create_port(task: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]) -> str:
+async def _create_port(context: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]) -> str:
     """Create a port that matches `spec`, in the server's security groups."""
     address = {"subnet_id": spec.subnet, "ip_address": spec.address}
-    port = await Port().body(task, entry.get("port_extra_properties") or {})
-    port |= {"network_id": spec.network, "name": task.generated_name()}
+    port = await Port().body(context, entry.get("port_extra_properties") or {})
+    port |= {"network_id": spec.network, "name": context.generated_name()}
     if address := {name: value for name, value in address.items() if value}:
         port["fixed_ips"] = [address]
-    if groups := task.properties["security_groups"]:
-        port["security_groups"] = [await group(task, group_name) for group_name in groups]
-    port_id = str((await task.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"])
-    task.data["ports"] = [*task.data.get("ports", []), port_id]
+    if groups := context.properties["security_groups"]:
+        port["security_groups"] = [await group(context, group_name) for group_name in groups]
+    port_id = str((await context.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"])
+    context.data["ports"] = [*context.data.get("ports", []), port_id]
     return port_id
 
 
-async def attached_interfaces(task: ResourceContext) -> list[Row]:
+async def attached_interfaces(context: ResourceContext) -> list[Row]:
     """Return the server's current interface attachments."""
-    path = f"{BASE}/servers/{task.id}/os-interface"
-    attachments: list[Row] = (await task.request("GET", path))["interfaceAttachments"]
+    path = f"{BASE}/servers/{context.id}/os-interface"
+    attachments: list[Row] = (await context.request("GET", path))["interfaceAttachments"]
     return attachments
 
 
-async def plan_interfaces(task: ResourceContext, networks: Sequence[Mapping[str, Any]]) -> None:
+async def plan_interfaces(context: ResourceContext, networks: Sequence[Mapping[str, Any]]) -> None:
     """Record the ports the server should have, keeping any that already match."""
-    unmatched, planned = await attached_interfaces(task), []
-    places = [await resolve_network_spec(task, entry) for entry in networks]
-    for spec in places:
-        fitting = next((interface for interface in unmatched if spec.matches(interface)), None)
-        if fitting is not None:
-            unmatched.remove(fitting)
-        planned.append(None if fitting is None else fitting["port_id"])
-    task.data["interfaces"] = [
-        await _port(task, spec._replace(port=port or spec.port), entry)
-        for port, spec, entry in zip(planned, places, networks, strict=True)
+    unmatched, planned = await attached_interfaces(context), []
+    specs = [await resolve_network_spec(context, entry) for entry in networks]
+    for spec in specs:
+        match = next((interface for interface in unmatched if spec.matches(interface)), None)
+        if match is not None:
+            unmatched.remove(match)
+        planned.append(None if match is None else match["port_id"])
+    context.data["interfaces"] = [
+        await _port(context, spec._replace(port=port or spec.port), entry)
+        for port, spec, entry in zip(planned, specs, networks, strict=True)
     ]
 
 
-async def sync_interfaces(task: ResourceContext) -> bool:
+async def sync_interfaces(context: ResourceContext) -> bool:
     """Return True if the server has exactly the planned ports.
 
     Otherwise, detach or attach one port and return False.
     """
-    planned_ports = task.data.get("interfaces")
+    planned_ports = context.data.get("interfaces")
     if planned_ports is None:
         return True
-    attached_ports = [interface["port_id"] for interface in await attached_interfaces(task)]
-    path = f"{BASE}/servers/{task.id}/os-interface"
+    attached_ports = [interface["port_id"] for interface in await attached_interfaces(context)]
+    path = f"{BASE}/servers/{context.id}/os-interface"
     with contextlib.suppress(Conflict):  # The server is busy.
-        if leaving := [port_id for port_id in attached_ports if port_id not in planned_ports]:
-            await task.request("DELETE", f"{path}/{leaving[0]}")
+        if unwanted := [port_id for port_id in attached_ports if port_id not in planned_ports]:
+            await context.request("DELETE", f"{path}/{unwanted[0]}")
             return False
         if missing := [port_id for port_id in planned_ports if port_id not in attached_ports]:
             body = {"interfaceAttachment": {"port_id": missing[0]}}
-            await task.request("POST", path, body)
+            await context.request("POST", path, body)
             return False
-        await delete_implicit_ports(task, planned_ports)
+        await delete_implicit_ports(context, planned_ports)
         return True
     return False
 
 
-async def delete_implicit_ports(task: ResourceContext, keep: Sequence[str] = ()) -> None:
+async def delete_implicit_ports(context: ResourceContext, keep: Sequence[str] = ()) -> None:
     """Delete the ports created for this server, except those in `keep`."""
-    for port_id in task.data.get("ports", ()):
+    for port_id in context.data.get("ports", ()):
         if port_id not in keep:
             with contextlib.suppress(NotFound):
-                await task.request("DELETE", f"{NETWORKS}/ports/{port_id}")
+                await context.request("DELETE", f"{NETWORKS}/ports/{port_id}")

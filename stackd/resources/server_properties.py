@@ -75,7 +75,7 @@ class NetworkSpec(NamedTuple):
         )
 
 
-async def resolve_network_spec(task: ResourceContext, entry: Mapping[str, Any]) -> NetworkSpec:
+async def resolve_network_spec(context: ResourceContext, entry: Mapping[str, Any]) -> NetworkSpec:
     """Resolve the names in one entry of a server's `networks` to IDs.
 
     Raises:
@@ -83,16 +83,16 @@ async def resolve_network_spec(task: ResourceContext, entry: Mapping[str, Any]) 
         Refused: The entry names no port, network or subnet.
     """
     if entry.get("port"):
-        return NetworkSpec(await task.find(f"{NETWORKS}/ports", "ports", entry["port"]))
+        return NetworkSpec(await context.find(f"{NETWORKS}/ports", "ports", entry["port"]))
     name, subnet = entry.get("network") or entry.get("uuid"), entry.get("subnet")
     if not name and not subnet:
         raise Refused("NoNetwork", "an interface needs a port, a network or a subnet")
     if subnet:
-        subnet = await task.find(f"{NETWORKS}/subnets", "subnets", subnet)
+        subnet = await context.find(f"{NETWORKS}/subnets", "subnets", subnet)
     if name:
-        network = await task.find(f"{NETWORKS}/networks", "networks", name)
+        network = await context.find(f"{NETWORKS}/networks", "networks", name)
     else:
-        response = await task.request("GET", f"{NETWORKS}/subnets/{subnet}")
+        response = await context.request("GET", f"{NETWORKS}/subnets/{subnet}")
         network = str(response["subnet"]["network_id"])
     return NetworkSpec("", network, subnet or "", str(entry.get("fixed_ip") or ""))
 
@@ -100,9 +100,9 @@ async def resolve_network_spec(task: ResourceContext, entry: Mapping[str, Any]) 
 def creates_volumes(properties: Mapping[str, Any]) -> bool:
     """Return True if the server creates volumes that are not stack resources. Pure."""
     lists = properties.get("block_device_mapping"), properties.get("block_device_mapping_v2")
-    others = ("volume_id", "swap_size", "ephemeral_size", "ephemeral_format")
+    other_sources = ("volume_id", "swap_size", "ephemeral_size", "ephemeral_format")
     return any(
-        not any(map(mapping.get, others)) for mappings in lists for mapping in mappings or ()
+        not any(map(mapping.get, other_sources)) for mappings in lists for mapping in mappings or ()
     )
 
 

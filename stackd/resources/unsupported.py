@@ -66,15 +66,15 @@ SERVICES = {
 OTHERS = frozenset(f"{first}::{noun}" for first, nouns in _OTHERS.items() for noun in nouns.split())
 
 
-def check(name: str, path: str) -> None:
+def check(name: str, location: str) -> None:
     """Raise TemplateFault if `name` is an unimplemented Heat resource type."""
     if name in SERVICES:
         text = (
             f"HEAT-E{ERROR_CODE} Service {SERVICES[name]} is not available for resource type "
             f"{name}, reason: the service is not supported"
         )
-        raise TemplateFault(text, path, kind=UNAVAILABLE)
+        raise TemplateFault(text, location, kind=UNAVAILABLE)
     if name in OTHERS:
         raise TemplateFault(
-            f"The Resource Type ({name}) is not supported.", path, kind="NotSupported"
+            f"The Resource Type ({name}) is not supported.", location, kind="NotSupported"
         )

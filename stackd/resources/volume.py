@@ -93,13 +93,13 @@ class Volume(RestResource):
         del properties
         return True
 
-    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Build the request body, resolving an image name to its ID."""
-        body = await super().body(task, properties)
+        body = await super().body(context, properties)
         if "metadata" in body:
             body["metadata"] = {name: str(value) for name, value in body["metadata"].items()}
         if "imageRef" in body:
-            body["imageRef"] = await image(task, body["imageRef"])
+            body["imageRef"] = await image(context, body["imageRef"])
         return body
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
@@ -113,46 +113,46 @@ class Volume(RestResource):
         """Return `backup_id` if `after` omits it."""
         return () if after.get("backup_id") else ("backup_id",)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Start deleting the volume, unless a deletion is already in progress.
 
         Raises:
             Conflict: The volume is busy, or its servers or snapshots are still being deleted.
         """
-        volume = await self.show(task)
+        volume = await self.show(context)
         if volume["status"] == "deleting":
             return
         for attachment in volume["attachments"]:
-            if await _is_server_deleting(task, attachment["server_id"]):
+            if await _is_server_deleting(context, attachment["server_id"]):
                 raise Conflict("Busy", f"server {attachment['server_id']} is still being deleted")
-        snapshots = (await task.request("GET", f"{BASE}/snapshots?volume_id={task.id}"))[
+        snapshots = (await context.request("GET", f"{BASE}/snapshots?volume_id={context.id}"))[
             "snapshots"
         ]
         if snapshots and all(snapshot["status"] == "deleting" for snapshot in snapshots):
             raise Conflict("Busy", "its snapshots are still being deleted")
-        await super().remove(task)
+        await super().remove(context)
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once the volume is ready, applying `read_only` to a new volume."""
-        if not await super().check_create_complete(task):
+        if not await super().check_create_complete(context):
             return False
-        if task.row["action"] == CREATE and task.properties["read_only"] is not None:
-            await self._set_read_only(task)
+        if context.row["action"] == CREATE and context.properties["read_only"] is not None:
+            await self._set_read_only(context)
         return True
 
-    async def _set_read_only(self, task: ResourceContext) -> None:
-        body = {"os-update_readonly_flag": {"readonly": bool(task.properties["read_only"])}}
-        await task.request("POST", f"{self.path}/{task.id}/action", body)
+    async def _set_read_only(self, context: ResourceContext) -> None:
+        body = {"os-update_readonly_flag": {"readonly": bool(context.properties["read_only"])}}
+        await context.request("POST", f"{self.path}/{context.id}/action", body)
 
-    async def _retype(self, task: ResourceContext, name: str) -> None:
+    async def _retype(self, context: ResourceContext, name: str) -> None:
         """Retype the volume without migrating data, unless `name` is its current type."""
-        kind = await task.find(f"{BASE}/types", "volume_types", name)
-        type_name = (await task.request("GET", f"{BASE}/types/{kind}"))["volume_type"]["name"]
-        if type_name != (await self.show(task))["volume_type"]:
+        type_id = await context.find(f"{BASE}/types", "volume_types", name)
+        type_name = (await context.request("GET", f"{BASE}/types/{type_id}"))["volume_type"]["name"]
+        if type_name != (await self.show(context))["volume_type"]:
             body = {"os-retype": {"new_type": type_name, "migration_policy": "never"}}
-            await task.request("POST", f"{self.path}/{task.id}/action", body)
+            await context.request("POST", f"{self.path}/{context.id}/action", body)
 
-    async def act(self, task: ResourceContext, action: str) -> None:
+    async def act(self, context: ResourceContext, action: str) -> None:
         """Start an action.
 
         A snapshot creates a backup, even of an attached volume.
@@ -161,45 +161,45 @@ class Volume(RestResource):
             Unavailable: Another backup is in progress.
         """
         if action != SNAPSHOT:
-            await super().act(task, action)
+            await super().act(context, action)
             return
-        volume = await self.show(task)
+        volume = await self.show(context)
         if volume["status"] == "backing-up":
             raise Unavailable("Busy", "the volume is in status backing-up")
-        body = {"volume_id": task.id, "name": task.generated_name(), "force": True}
-        backup_id = (await task.request("POST", BACKUPS, {"backup": body}))["backup"]["id"]
+        body = {"volume_id": context.id, "name": context.generated_name(), "force": True}
+        backup_id = (await context.request("POST", BACKUPS, {"backup": body}))["backup"]["id"]
         snapshot = {"path": BACKUPS, "id": backup_id, "property": "backup_id"}
         sources = ("image", "imageRef", "snapshot_id", "backup_id")
-        snapshot["instead_of"] = {name: task.properties[name] for name in sources}
-        task.data["snapshot"] = {**snapshot, "size": volume["size"]}
+        snapshot["instead_of"] = {name: context.properties[name] for name in sources}
+        context.data["snapshot"] = {**snapshot, "size": volume["size"]}
 
-    async def check_action_complete(self, task: ResourceContext, action: str) -> bool:
+    async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True once the action is complete.
 
         A snapshot is complete when its backup is available.
         """
         if action != SNAPSHOT:
-            return await super().check_action_complete(task, action)
-        path = f"{BACKUPS}/{task.data['snapshot']['id']}"
-        backup = (await task.request("GET", path))["backup"]
+            return await super().check_action_complete(context, action)
+        path = f"{BACKUPS}/{context.data['snapshot']['id']}"
+        backup = (await context.request("GET", path))["backup"]
         if backup["status"] == "error":
             raise Refused("Failed", str(backup.get("fail_reason") or "its backup has failed"))
         return bool(backup["status"] == "available")
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the volume. Size, type and the read-only flag each use a separate API action."""
         if changed.get("size"):
             body = {"os-extend": {"new_size": changed["size"]}}
-            await task.request(
-                "POST", f"{self.path}/{task.id}/action", body, version=ONLINE_EXTEND_VERSION
+            await context.request(
+                "POST", f"{self.path}/{context.id}/action", body, version=ONLINE_EXTEND_VERSION
             )
         if "volume_type" in changed:
-            await self._retype(task, changed["volume_type"] or "__DEFAULT__")
+            await self._retype(context, changed["volume_type"] or "__DEFAULT__")
         if "read_only" in changed:
-            await self._set_read_only(task)
+            await self._set_read_only(context)
         action_properties = {"size", "volume_type", "read_only"}
         await super().update(
-            task, {name: value for name, value in changed.items() if name not in action_properties}
+            context, {name: value for name, value in changed.items() if name not in action_properties}
         )
 
 
@@ -214,80 +214,80 @@ class VolumeAttachment(RestResource):
         "mountpoint": Property(change=REPLACE),
     }
 
-    def _path(self, task: ResourceContext) -> str:
-        return f"{SERVERS}/{task.properties['instance_uuid']}/os-volume_attachments"
+    def _path(self, context: ResourceContext) -> str:
+        return f"{SERVERS}/{context.properties['instance_uuid']}/os-volume_attachments"
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Attach the volume through the Compute API."""
-        body = {"volumeId": task.properties["volume_id"]}
-        if task.properties["mountpoint"]:
-            body["device"] = task.properties["mountpoint"]
+        body = {"volumeId": context.properties["volume_id"]}
+        if context.properties["mountpoint"]:
+            body["device"] = context.properties["mountpoint"]
         # Raises Unavailable while another server is attaching or detaching.
-        await is_shared(task, body["volumeId"])
-        response = await task.request(
-            "POST", self._path(task), {"volumeAttachment": body}, version=MULTIATTACH_VERSION
+        await is_shared(context, body["volumeId"])
+        response = await context.request(
+            "POST", self._path(context), {"volumeAttachment": body}, version=MULTIATTACH_VERSION
         )
         return str(response["volumeAttachment"]["id"])
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True if the volume is in use by this server."""
-        response = await task.request("GET", f"{self.path}/{task.properties['volume_id']}")
+        response = await context.request("GET", f"{self.path}/{context.properties['volume_id']}")
         servers = {attachment["server_id"] for attachment in response["volume"]["attachments"]}
         return (
-            response["volume"]["status"] == "in-use" and task.properties["instance_uuid"] in servers
+            response["volume"]["status"] == "in-use" and context.properties["instance_uuid"] in servers
         )
 
-    async def release_for_replacement(self, task: ResourceContext) -> bool:
+    async def release_for_replacement(self, context: ResourceContext) -> bool:
         """Detach the volume for a replacement, and return True when done.
 
         A volume is attached to one server at a time.
         """
-        response = await task.request("GET", f"{self.path}/{task.properties['volume_id']}")
+        response = await context.request("GET", f"{self.path}/{context.properties['volume_id']}")
         if response["volume"]["status"] == "in-use":
             with contextlib.suppress(Conflict):  # The server is busy.
-                await self.remove(task)
+                await self.remove(context)
         return response["volume"]["status"] not in {"in-use", "detaching"}
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Detach the volume, unless the replacement represents the same attachment."""
-        if task.row["replaced"]:
-            async with task.service.database.read() as db:
-                now = await resources_by_name(db, task.stack["id"], task.row["name"])
-            server = task.properties["instance_uuid"]
+        if context.row["replaced"]:
+            async with context.service.database.read() as db:
+                current_rows = await resources_by_name(db, context.stack["id"], context.row["name"])
+            server = context.properties["instance_uuid"]
             if any(
-                resource_row["physical_id"] == task.id
+                resource_row["physical_id"] == context.id
                 and server in resource_row["properties"].values()
-                for resource_row in now
+                for resource_row in current_rows
             ):
                 raise NotFound(
                     "NotFound", "the volume has been attached again by the replacement resource"
                 )
-        volume = await task.request("GET", f"{self.path}/{task.properties['volume_id']}")
+        volume = await context.request("GET", f"{self.path}/{context.properties['volume_id']}")
         if volume["volume"]["status"] == "detaching":
             raise Conflict("Busy", "the volume is still being detached")
-        path = f"{self._path(task)}/{task.properties['volume_id']}"
-        await task.request("DELETE", path, version=MULTIATTACH_VERSION)
+        path = f"{self._path(context)}/{context.properties['volume_id']}"
+        await context.request("DELETE", path, version=MULTIATTACH_VERSION)
 
-    async def is_deleted(self, task: ResourceContext) -> bool:
+    async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True if the server no longer has the attachment."""
         try:
-            await task.request("GET", f"{self._path(task)}/{task.properties['volume_id']}")
+            await context.request("GET", f"{self._path(context)}/{context.properties['volume_id']}")
         except NotFound:
             return True
         return False
 
-    async def check(self, task: ResourceContext) -> None:
+    async def check(self, context: ResourceContext) -> None:
         """Raise NotFound if the server lacks the attachment."""
-        await task.request("GET", f"{self._path(task)}/{task.properties['volume_id']}")
+        await context.request("GET", f"{self._path(context)}/{context.properties['volume_id']}")
 
-    async def live_properties(self, task: ResourceContext) -> dict[str, Any]:
+    async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the attachment is missing."""
-        await self.check(task)
+        await self.check(context)
         return {}
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return no attributes."""
-        del task
+        del context
         return {}
 
 
@@ -305,35 +305,35 @@ class VolumeType(RestResource):
         "projects": Property("list", default=[], change=IN_PLACE),
     }
 
-    def validate_properties(self, properties: Mapping[str, Any], path: str) -> dict[str, Any]:
+    def validate_properties(self, properties: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties. A public type cannot list `projects`."""
-        validated = super().validate_properties(properties, path)
+        validated = super().validate_properties(properties, location)
         if validated["projects"] and validated["is_public"] is True:
             text = 'Can not specify property "projects" if the volume type is public.'
-            raise TemplateFault(text, path)
+            raise TemplateFault(text, location)
         return validated
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the volume type and grant access to its projects."""
-        type_id = await super().create(task)
-        await self._sync_project_access(task, type_id)
+        type_id = await super().create(context)
+        await self._sync_project_access(context, type_id)
         return type_id
 
-    async def _sync_project_access(self, task: ResourceContext, type_id: str) -> None:
+    async def _sync_project_access(self, context: ResourceContext, type_id: str) -> None:
         """Grant access to the listed projects and revoke it from those dropped."""
-        names = task.properties["projects"] or ()
-        now = {
-            await task.find(PROJECTS, "projects", project_name, as_admin=True)
+        names = context.properties["projects"] or ()
+        requested = {
+            await context.find(PROJECTS, "projects", project_name, as_admin=True)
             for project_name in names
         }
-        before = set(task.data.get("projects", ()))
-        for verb, project_ids in (("add", now - before), ("remove", before - now)):
+        before = set(context.data.get("projects", ()))
+        for verb, project_ids in (("add", requested - before), ("remove", before - requested)):
             for project in sorted(project_ids):
                 body = {f"{verb}ProjectAccess": {"project": project}}
-                await self.request(task, "POST", f"{self.path}/{type_id}/action", body)
-        task.data["projects"] = sorted(now)
+                await self.request(context, "POST", f"{self.path}/{type_id}/action", body)
+        context.data["projects"] = sorted(requested)
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the type, its project access and its extra specs.
 
         Extra specs use a separate API path.
@@ -342,11 +342,11 @@ class VolumeType(RestResource):
         if "is_public" in changed:
             fields["is_public"] = changed["is_public"]
         if fields:
-            await self.request(task, "PUT", f"{self.path}/{task.id}", {self.singular: fields})
+            await self.request(context, "PUT", f"{self.path}/{context.id}", {self.singular: fields})
         if "metadata" in changed:
-            path = f"{self.path}/{task.id}/extra_specs"
-            await self.set_extra_specs(task, path, changed["metadata"] or {})
-        await self._sync_project_access(task, task.id)
+            path = f"{self.path}/{context.id}/extra_specs"
+            await self.set_extra_specs(context, path, changed["metadata"] or {})
+        await self._sync_project_access(context, context.id)
 
 
 class EncryptedVolumeType(RestResource):
@@ -364,62 +364,62 @@ class EncryptedVolumeType(RestResource):
     }
     omitted_properties: ClassVar = frozenset({"volume_type"})
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the encryption settings and return the volume type ID as their ID."""
-        name = task.properties["volume_type"]
-        type_id = await task.find(self.path, "volume_types", name, as_admin=True)
-        body = {"encryption": await self.body(task, task.properties)}
-        await self.request(task, "POST", f"{self.path}/{type_id}/encryption", body)
+        name = context.properties["volume_type"]
+        type_id = await context.find(self.path, "volume_types", name, as_admin=True)
+        body = {"encryption": await self.body(context, context.properties)}
+        await self.request(context, "POST", f"{self.path}/{type_id}/encryption", body)
         return type_id
 
-    async def show(self, task: ResourceContext) -> dict[str, Any]:
+    async def show(self, context: ResourceContext) -> dict[str, Any]:
         """Return the encryption settings, or raise NotFound if the type has none."""
         encryption: dict[str, Any] = await self.request(
-            task, "GET", f"{self.path}/{task.id}/encryption"
+            context, "GET", f"{self.path}/{context.id}/encryption"
         )
         if not encryption:
-            raise NotFound("NotFound", f"volume type {task.id} is not encrypted")
+            raise NotFound("NotFound", f"volume type {context.id} is not encrypted")
         return encryption
 
-    async def _encryption_path(self, task: ResourceContext) -> str:
-        return f"{self.path}/{task.id}/encryption/{(await self.show(task))['encryption_id']}"
+    async def _encryption_path(self, context: ResourceContext) -> str:
+        return f"{self.path}/{context.id}/encryption/{(await self.show(context))['encryption_id']}"
 
-    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the encryption settings, which requires that no volume uses the type."""
-        body = {"encryption": await self.body(task, changed)}
-        await self.request(task, "PUT", await self._encryption_path(task), body)
+        body = {"encryption": await self.body(context, changed)}
+        await self.request(context, "PUT", await self._encryption_path(context), body)
 
-    async def remove(self, task: ResourceContext) -> None:
+    async def remove(self, context: ResourceContext) -> None:
         """Delete the encryption settings, so that new volumes are not encrypted."""
-        await self.request(task, "DELETE", await self._encryption_path(task))
+        await self.request(context, "DELETE", await self._encryption_path(context))
 
 
-async def _is_server_deleting(task: ResourceContext, server_id: str | None) -> bool:
+async def _is_server_deleting(context: ResourceContext, server_id: str | None) -> bool:
     if not server_id:
         return False
     try:
-        server = (await task.request("GET", f"{SERVERS}/{server_id}"))["server"]
+        server = (await context.request("GET", f"{SERVERS}/{server_id}"))["server"]
     except NotFound:  # Attached by another project or by hand: Cinder decides.
         return False
     return bool(server["OS-EXT-STS:task_state"] == "deleting")
 
 
-async def is_shared(task: ResourceContext, volume_id: str) -> bool:
+async def is_shared(context: ResourceContext, volume_id: str) -> bool:
     """Return True if the volume is multiattach.
 
     Raises:
         Unavailable: Another attach or detach is in progress. Servers must attach a multiattach
             volume one at a time.
     """
-    volume = (await task.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
+    volume = (await context.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
     if volume["multiattach"] and volume["status"] in {"reserved", "attaching", "detaching"}:
         raise Unavailable("Busy", f"volume {volume_id} is in status {volume['status']}")
     return bool(volume["multiattach"])
 
 
-async def image(task: ResourceContext, name: Any) -> str:
+async def image(context: ResourceContext, name: Any) -> str:
     """Return the ID of the image with the given ID or name."""
-    return await task.find(f"{IMAGES}?limit=1000", "images", name)
+    return await context.find(f"{IMAGES}?limit=1000", "images", name)
 
 
 KINDS = {

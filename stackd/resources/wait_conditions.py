@@ -35,15 +35,15 @@ SIGNALS_MAX = 1000
 DATA_CHARS_MAX = 64 * 1024
 
 
-def secret(task: ResourceContext) -> str:
+def secret(context: ResourceContext) -> str:
     """Generate a secret for a resource's signal URL."""
-    encoded = base64.urlsafe_b64encode(task.service.env.random_bytes(SECRET_BYTES))
+    encoded = base64.urlsafe_b64encode(context.service.env.random_bytes(SECRET_BYTES))
     return PREFIX + encoded.decode()
 
 
-def url(task: ResourceContext) -> str:
+def url(context: ResourceContext) -> str:
     """Return the signal URL of a resource that has a secret."""
-    return f"{SIGNAL_URL}/{task.row['id']}/{task.data['secret']}"
+    return f"{SIGNAL_URL}/{context.row['id']}/{context.data['secret']}"
 
 
 class Handle(ResourceType):
@@ -64,23 +64,23 @@ class Handle(ResourceType):
         "signal": "the signal URL, as `alarm_url`",
     }
 
-    async def create(self, task: ResourceContext) -> str:
+    async def create(self, context: ResourceContext) -> str:
         """Create the handle with a new secret."""
-        task.data |= {"secret": secret(task), "signals": {}}
-        return str(task.row["id"])
+        context.data |= {"secret": secret(context), "signals": {}}
+        return str(context.row["id"])
 
-    async def adopt(self, task: ResourceContext) -> str:
+    async def adopt(self, context: ResourceContext) -> str:
         """Create a new handle, because a signal URL is tied to one resource."""
-        return await self.create(task)
+        return await self.create(context)
 
-    def url(self, task: ResourceContext) -> str:
+    def url(self, context: ResourceContext) -> str:
         """Return the signal URL."""
-        return url(task)
+        return url(context)
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the signal URL and a curl command that calls it."""
         headers = "-H 'Content-Type: application/json' -H 'Accept: application/json'"
-        url = self.url(task)
+        url = self.url(context)
         attributes = {"endpoint": url, "token": "", "curl_cli": f"curl -i -X POST {headers} {url}"}
         return {**attributes, "signal": {"alarm_url": url}}
 
@@ -144,10 +144,10 @@ class SwiftHandle(Handle):
 
     properties: ClassVar = {}
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the signal URL and a curl command that calls it."""
-        where = self.url(task)
-        return {"endpoint": where, "token": "", "curl_cli": f"curl -i -X PUT '{where}'"}
+        signal_url = self.url(context)
+        return {"endpoint": signal_url, "token": "", "curl_cli": f"curl -i -X PUT '{signal_url}'"}
 
     def reference(self, row: Row) -> Any:
         """Return the signal URL."""
@@ -166,37 +166,37 @@ class Condition(ResourceType):
     }
     attributes: ClassVar = {"data": "the signal data as JSON, by signal ID"}
 
-    async def _signals(self, task: ResourceContext) -> dict[str, Row]:
-        handle = str(task.properties[self.names[0]])
+    async def _signals(self, context: ResourceContext) -> dict[str, Row]:
+        handle = str(context.properties[self.names[0]])
         name = handle.split("/")[4] if "/" in handle else handle
-        async with task.service.database.read() as db:
+        async with context.service.database.read() as db:
             row = await rows.by_id(db, stacks.RESOURCES, name)
-            home = None if row is None else await rows.by_id(db, stacks.TABLE, row["stack_id"])
-        if row is None or home is None or home["project_id"] != task.stack["project_id"]:
+            stack = None if row is None else await rows.by_id(db, stacks.TABLE, row["stack_id"])
+        if row is None or stack is None or stack["project_id"] != context.stack["project_id"]:
             raise NotFound("NotFound", f"there is no handle {name[:80]}")
         return dict(row["data"].get("signals") or {})
 
-    async def check_create_complete(self, task: ResourceContext) -> bool:
+    async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once `count` success signals have arrived.
 
         Raises:
             Refused: A signal reported failure, or the timeout expired.
         """
-        signals = await self._signals(task)
-        _, timeout, count = (task.properties[name] for name in self.names)
+        signals = await self._signals(context)
+        _, timeout, count = (context.properties[name] for name in self.names)
         failed = [signal["reason"] for signal in signals.values() if signal["status"] == FAILURE]
         if failed:
             raise Refused("WaitConditionFailure", f"WaitConditionFailure: {';'.join(failed)}")
         if len(signals) >= count:
             return True
-        if task.service.now_us() > task.row["updated_us"] + float(timeout) * 1e6:
+        if context.service.now_us() > context.row["updated_us"] + float(timeout) * 1e6:
             text = f"WaitConditionTimeout: {len(signals)} of {count} received"
             raise Refused("WaitConditionTimeout", text)
         return False
 
-    async def get_attributes(self, task: ResourceContext) -> dict[str, Any]:
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the data of all signals as JSON, keyed by signal ID."""
-        data_by_id = {name: signal["data"] for name, signal in (await self._signals(task)).items()}
+        data_by_id = {name: signal["data"] for name, signal in (await self._signals(context)).items()}
         text = msgspec.json.encode(data_by_id).decode()
         return {"data": text, "Data": text}
 

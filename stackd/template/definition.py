@@ -99,11 +99,11 @@ def check_request(body: Mapping[str, Any]) -> None:
 
 
 def build_definition(
-    body: Mapping[str, Any], former: StackDefinition | None = None
+    body: Mapping[str, Any], previous_definition: StackDefinition | None = None
 ) -> StackDefinition:
     """Build a stack definition from a request body.
 
-    With `former`, anything that the request omits keeps its previous value.
+    With `previous_definition`, anything that the request omits keeps its previous value.
 
     Raises:
         TemplateFault: The template or environment is missing or invalid.
@@ -113,14 +113,14 @@ def build_definition(
     new_template = body.get("template")
     if body.get("template_url") and not new_template:
         new_template = files.pop(str(body["template_url"]), None)  # Fetched by `stackd.sources`.
-    if not new_template and former is None:
+    if not new_template and previous_definition is None:
         raise TemplateFault("No template specified", kind="HTTPBadRequest")
     if isinstance(new_template, str):
         new_template = load_document(new_template)
     elif new_template:
         check_limits(new_template, "template")
-    template = new_template or (former and former.template)
-    files = {**(former.files if former else {}), **files}
+    template = new_template or (previous_definition and previous_definition.template)
+    files = {**(previous_definition.files if previous_definition else {}), **files}
     names = body.get("environment_files") or ()
     types = functools.cache(lambda: _types(template or {}, files, names))
     environment = merge_environments(
@@ -129,9 +129,9 @@ def build_definition(
     # Drop environment files, which may contain secrets.
     files = {name: text for name, text in files.items() if name not in names}
     values = {**environment.parameters, **(body.get("parameters") or {})}
-    if former is not None:
+    if previous_definition is not None:
         cleared = set(body.get("clear_parameters") or ())
-        previous = former.environment
+        previous = previous_definition.environment
         if (
             new_template
         ):  # As in Heat, stored values of parameters that the template dropped are unset.
@@ -159,7 +159,7 @@ def _check_keys(value: Any) -> None:
 
 
 def _types(
-    template: Mapping[str, Any], files: Mapping[str, str], others: Collection[str]
+    template: Mapping[str, Any], files: Mapping[str, str], environment_files: Collection[str]
 ) -> dict[str, str]:
     """Return the parameter types of a template and of the templates in its files.
 
@@ -168,7 +168,7 @@ def _types(
     """
     schemas: dict[str, dict[str, Any]] = {}
     for name, text in files.items():
-        if is_template(name) and name not in others:
+        if is_template(name) and name not in environment_files:
             with contextlib.suppress(
                 TemplateFault
             ):  # The file is meant for a guest, or the error is reported where it is used.
@@ -225,13 +225,13 @@ def hidden_in(template: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def without_hidden(definition: Mapping[str, Any], more: Iterable[str] = ()) -> dict[str, Any]:
+def without_hidden(definition: Mapping[str, Any], also_hidden: Iterable[str] = ()) -> dict[str, Any]:
     """Return a stored definition without the values of hidden parameters.
 
-    Parameters named in `more` are removed too.
+    Parameters named in `also_hidden` are removed too.
     """
     hidden, environment = (
-        {*hidden_in(definition["template"]), *more},
+        {*hidden_in(definition["template"]), *also_hidden},
         dict(definition["environment"]),
     )
     for part in ("parameters", "parameter_defaults"):
@@ -243,13 +243,13 @@ def without_hidden(definition: Mapping[str, Any], more: Iterable[str] = ()) -> d
 def _texts(value: Any) -> Iterator[str]:
     """Yield `value` as a string, followed by every string nested in it."""
     yield str(value)
-    waiting = [value]
-    while waiting:
-        item = waiting.pop()
+    pending = [value]
+    while pending:
+        item = pending.pop()
         if isinstance(item, str):
             yield item
         elif isinstance(item, dict | list):
-            waiting += item.values() if isinstance(item, dict) else item
+            pending += item.values() if isinstance(item, dict) else item
 
 
 def _without_expressions(expression: str, data: Any, path: str) -> Any:
@@ -267,13 +267,13 @@ class ResolvedTemplate:
     def __init__(
         self,
         definition: StackDefinition,
-        facts: PseudoParameters,
+        pseudo_parameters: PseudoParameters,
         *,
         evaluate: Evaluate = _without_expressions,
         unknown: Collection[str] = (),
     ) -> None:
         self.evaluate = evaluate
-        self._structure = structure_of(definition.template, definition.environment, facts)
+        self._structure = structure_of(definition.template, definition.environment, pseudo_parameters)
         self.template = self._structure.template
         self.version = self.template.version
         self.environment, self.converges = definition.environment, definition.converge
@@ -287,11 +287,11 @@ class ResolvedTemplate:
         )
         parameters.check_declarations(self.template, defaults)
         self.parameters = parameters.values(self.template, values, defaults, unknown)
-        self._pseudo_parameters = pseudo_parameters_in(self.version, facts, definition.region)
+        self._pseudo_parameters = pseudo_parameters_in(self.version, pseudo_parameters, definition.region)
         self._imports, self.imported_names = definition.imports, set[str]()
-        dialect = template_version(self.version)
+        language = template_version(self.version)
         # A single resolver, so that its limits apply to the whole template.
-        self._resolver = Resolver(self, dialect)
+        self._resolver = Resolver(self, language)
         sources = msgspec.to_builtins((definition.files, environment_of(definition)), str_keys=True)
         self.sources = hashlib.sha256(msgspec.json.encode(sources, order="sorted")).hexdigest()
         self._condition_results: dict[str, bool | None] = {}
@@ -306,8 +306,8 @@ class ResolvedTemplate:
         self.resources = {
             name: self._with_policy(resource) for name, resource in self.resources.items()
         }
-        needs = self._structure.dependencies
-        self.dependencies = {name: needs[name] & self.resources.keys() for name in self.resources}
+        dependencies = self._structure.dependencies
+        self.dependencies = {name: dependencies[name] & self.resources.keys() for name in self.resources}
 
     def _with_policy(self, resource: Definition) -> Definition:
         """Resolve the deletion policy, which may be a function of parameters."""
@@ -447,8 +447,8 @@ class ResolvedTemplate:
         or its prefix.
         """
         sizes = range(QUOTED_CHARS // 2, QUOTED_CHARS + 1)
-        for at, size in itertools.product(range(len(reason) if self._hidden else 0), sizes):
-            if name := self._hidden.get(reason[at : at + size]):
+        for start, size in itertools.product(range(len(reason) if self._hidden else 0), sizes):
+            if name := self._hidden.get(reason[start : start + size]):
                 return (
                     "the request was rejected; the reason is withheld because it contains the "
                     f"hidden parameter {name}"

@@ -40,8 +40,8 @@ class Environment(msgspec.Struct, frozen=True):
     resource_registry: dict[str, Any] = {}
     encrypted_param_names: list[str] = []
 
-    def type_of(self, name: str, kind: str) -> str:
-        """Return the type or template name that `kind` maps to for resource `name`.
+    def type_of(self, name: str, type_name: str) -> str:
+        """Return the type or template name that `type_name` maps to for resource `name`.
 
         Raises:
             TemplateFault: The mapping is circular or its chain is too long.
@@ -55,13 +55,13 @@ class Environment(msgspec.Struct, frozen=True):
             if fnmatch.fnmatchcase(name, pattern)
         ]
         registries += [self.resource_registry, BUILTIN_REGISTRY]
-        chain = [kind]
+        chain = [type_name]
         while (target := _mapped(registries, chain[-1])) is not None:
             if target in chain:
-                raise TemplateFault(f'"{kind}" maps to itself', "resource_registry")
+                raise TemplateFault(f'"{type_name}" maps to itself', "resource_registry")
             if len(chain) > STEPS_MAX:
                 raise TemplateFault(
-                    f'"{kind}" has too much indirection in the resource registry',
+                    f'"{type_name}" has too much indirection in the resource registry',
                     "resource_registry",
                 )
             chain.append(target)
@@ -91,14 +91,14 @@ class Environment(msgspec.Struct, frozen=True):
         by_resource = section(
             self.resource_registry.get("resources"), "resource_registry.resources"
         )
-        inner: dict[str, Any] = {}
+        nested_entries: dict[str, Any] = {}
         for pattern, entry in by_resource.items():
             if fnmatch.fnmatchcase(name, pattern) and isinstance(entry, dict):
-                inner |= {key: value for key, value in entry.items() if isinstance(value, dict)}
+                nested_entries |= {key: value for key, value in entry.items() if isinstance(value, dict)}
         registry = self.resource_registry
         if is_template(target):
             registry = {key: mapped for key, mapped in registry.items() if mapped != target}
-        return {**registry, "resources": inner}
+        return {**registry, "resources": nested_entries}
 
 
 def _listed(entry: Mapping[str, Any], key: str) -> list[str]:
@@ -121,24 +121,24 @@ def _check_resources(by_resource: Mapping[str, Any]) -> None:
         _check_resources(entry)
 
 
-def _mapped(registries: Sequence[Mapping[str, Any]], kind: str) -> str | None:
+def _mapped(registries: Sequence[Mapping[str, Any]], type_name: str) -> str | None:
     for registry in registries:
         for pattern, target in registry.items():
             if not isinstance(target, str):
                 continue
-            if pattern == kind:
+            if pattern == type_name:
                 return target
-            if pattern.endswith("*") and kind.startswith(pattern[:-1]):
-                rest = kind[len(pattern) - 1 :]
+            if pattern.endswith("*") and type_name.startswith(pattern[:-1]):
+                rest = type_name[len(pattern) - 1 :]
                 mapped = target[:-1] + rest if target.endswith("*") else target
-                if mapped != kind:
+                if mapped != type_name:
                     return mapped
     return None
 
 
-def is_template(kind: str) -> bool:
+def is_template(type_name: str) -> bool:
     """Return True if a resource type is the name of a template file."""
-    return kind.endswith(TEMPLATES)
+    return type_name.endswith(TEMPLATES)
 
 
 class _Merger:
@@ -160,14 +160,14 @@ class _Merger:
             TemplateFault: A merge strategy is invalid or conflicts with an earlier one.
         """
         for name, value in new.items():
-            how = strategies.get(name, self._chosen.get(name, strategies.get("default", OVERWRITE)))
-            if self._chosen.setdefault(name, how) != how:
-                text = f"Conflicting merge strategy '{how}' for parameter '{name}'."
+            strategy = strategies.get(name, self._chosen.get(name, strategies.get("default", OVERWRITE)))
+            if self._chosen.setdefault(name, strategy) != strategy:
+                text = f"Conflicting merge strategy '{strategy}' for parameter '{name}'."
                 raise TemplateFault(text, kind="ConflictingMergeStrategyForParam")
-            if how == OVERWRITE or values.get(name) is None:
+            if strategy == OVERWRITE or values.get(name) is None:
                 values[name] = value
             elif value is not None:
-                values[name] = self._combine(name, values[name], value, is_deep=how == DEEP)
+                values[name] = self._combine(name, values[name], value, is_deep=strategy == DEEP)
 
     def is_merged(self, name: str) -> bool:
         """Return True if the parameter's strategy combines values."""
@@ -202,8 +202,8 @@ def _joined(old: Any, new: Any) -> Any:
 
 def _strategies(environment: Mapping[str, Any]) -> dict[str, Any]:
     strategies = section(environment.get(STRATEGIES), f"environment.{STRATEGIES}")
-    for name, how in strategies.items():
-        if how not in (OVERWRITE, MERGE, DEEP):
+    for name, strategy in strategies.items():
+        if strategy not in (OVERWRITE, MERGE, DEEP):
             text = f"expected one of {OVERWRITE}, {MERGE}, {DEEP}"
             raise TemplateFault(text, f"environment.{STRATEGIES}.{name}", "InvalidEnvironment")
     return strategies

@@ -88,8 +88,8 @@ def str_split(resolver: Resolver, raw: Any, location: str) -> Any:
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
         raise TemplateFault("expected a delimiter and a string", location)
     delimiter, text = resolver.text(raw[0], location), resolver.value(raw[1], location)
-    which = resolver.value(raw[2:], location)
-    if has_unknown([delimiter, text, which]):
+    index_argument = resolver.value(raw[2:], location)
+    if has_unknown([delimiter, text, index_argument]):
         return UNKNOWN
     if text is None:
         return None
@@ -98,10 +98,10 @@ def str_split(resolver: Resolver, raw: Any, location: str) -> Any:
     parts = as_text(text, location).split(delimiter)
     if len(raw) == 2:
         return parts
-    at = as_integer(which[0] if which else None, location)
-    if not -len(parts) <= at < len(parts):
-        raise TemplateFault(f"index {at} is out of range", location)
-    return parts[at]
+    index = as_integer(index_argument[0] if index_argument else None, location)
+    if not -len(parts) <= index < len(parts):
+        raise TemplateFault(f"index {index} is out of range", location)
+    return parts[index]
 
 
 def _str_replace(strictness: int) -> Function:
@@ -129,9 +129,9 @@ def _str_replace(strictness: int) -> Function:
                 )
         values = {str(name): as_text(value, location) for name, value in replacements.items()}
         resolver.count(len(values) * len(text) // SCANNED_CHARS, location)
-        places = {name: text.count(name) for name in values if name}
-        resolver.count(sum(places.values()) * len(values) * SPLIT_CHARS, location)
-        resolver.count(sum(count * len(values[name]) for name, count in places.items()), location)
+        occurrences = {name: text.count(name) for name in values if name}
+        resolver.count(sum(occurrences.values()) * len(values) * SPLIT_CHARS, location)
+        resolver.count(sum(count * len(values[name]) for name, count in occurrences.items()), location)
         return replace_all(text, values)
 
     return replace
@@ -147,8 +147,8 @@ def replace_all(text: str, values: Mapping[str, str]) -> str:
         if name not in text:
             continue
         new_pieces: list[str] = []
-        for at, piece in enumerate(pieces):
-            if at % 2:
+        for index, piece in enumerate(pieces):
+            if index % 2:
                 new_pieces.append(piece)
                 continue
             first, *others = piece.split(name)
@@ -193,8 +193,8 @@ def _substituted(
         if template in values:
             return values[template]
         texts = {name: as_text(value, location) for name, value in values.items() if name}
-        more = sum(template.count(name) * len(text) for name, text in texts.items())
-        resolver.count(len(template) + more, location)
+        added_chars = sum(template.count(name) * len(text) for name, text in texts.items())
+        resolver.count(len(template) + added_chars, location)
         return replace_all(template, texts)
     if isinstance(template, list):
         return [_substituted(resolver, item, values, location) for item in template]
@@ -326,7 +326,7 @@ def _concat(*, unique: bool) -> Function:
             raise TemplateFault("expected lists", location)
         items = list(itertools.chain(*filter(None, lists)))
         resolver.count(len(items) ** 2 if unique else 0, location)
-        return [item for at, item in enumerate(items) if not unique or item not in items[:at]]
+        return [item for index, item in enumerate(items) if not unique or item not in items[:index]]
 
     return concat
 
@@ -436,15 +436,15 @@ def functions_of(version: str) -> dict[str, Function]:
 
 
 def attributes_in(
-    raw: Any, holds: Callable[[Any], bool] | None = None
+    raw: Any, is_true: Callable[[Any], bool] | None = None
 ) -> Iterator[tuple[str, str]]:
     """Yield the (resource, attribute) pairs of literal `get_attr` calls in `raw`.
 
-    If `holds` is given, it evaluates conditions, and only the selected `if` branches are searched.
+    If `is_true` is given, it evaluates conditions, and only the selected `if` branches are searched.
     """
     if isinstance(raw, dict):
-        if holds and len(raw) == 1 and isinstance(choice := raw.get("if"), list) and choice:
-            yield from attributes_in(choice[1:2] if holds(choice[0]) else choice[2:], holds)
+        if is_true and len(raw) == 1 and isinstance(choice := raw.get("if"), list) and choice:
+            yield from attributes_in(choice[1:2] if is_true(choice[0]) else choice[2:], is_true)
             return
         argument = raw.get("get_attr") if len(raw) == 1 else None
         if isinstance(argument, list) and len(argument) > 1:
@@ -452,10 +452,10 @@ def attributes_in(
             if isinstance(name, str) and isinstance(attribute, str):
                 yield name, attribute
         for item in raw.values():
-            yield from attributes_in(item, holds)
+            yield from attributes_in(item, is_true)
     elif isinstance(raw, list):
         for item in raw:
-            yield from attributes_in(item, holds)
+            yield from attributes_in(item, is_true)
 
 
 def names_in(raw: Any) -> Iterator[str]:

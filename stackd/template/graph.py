@@ -36,9 +36,9 @@ def explicit_dependencies(
     try:
         graphlib.TopologicalSorter(dependencies).prepare()
     except graphlib.CycleError as error:
-        circle = " -> ".join(reversed(error.args[1]))
+        cycle = " -> ".join(reversed(error.args[1]))
         raise TemplateFault(
-            f"Circular Dependency Found: {circle}", kind="CircularDependencyException"
+            f"Circular Dependency Found: {cycle}", kind="CircularDependencyException"
         ) from None
     return dependencies
 
@@ -56,48 +56,48 @@ ROUTE_DEPENDENT_TYPES = {
 
 
 def with_implicit_dependencies(
-    resources: Mapping[str, Definition], kinds: Mapping[str, str], needs: Mapping[str, set[str]]
+    resources: Mapping[str, Definition], type_names: Mapping[str, str], explicit: Mapping[str, set[str]]
 ) -> dict[str, set[str]]:
-    """Return `needs` plus the implicit dependencies that Heat adds.
+    """Return `explicit` plus the implicit dependencies that Heat adds.
 
     An address on a network depends on that network's subnets. An externally reachable address
-    depends on the routers. Dependencies that would create a cycle are omitted. `kinds` maps each
+    depends on the routers. Dependencies that would create a cycle are omitted. `type_names` maps each
     resource to its resolved type.
     """
-    dependencies = {name: set(direct) for name, direct in needs.items()}
+    dependencies = {name: set(direct) for name, direct in explicit.items()}
     bits = {name: 1 << number for number, name in enumerate(dependencies)}
-    below = dict.fromkeys(
+    transitive = dict.fromkeys(
         dependencies, 0
     )  # Transitive dependencies of each resource, as a bit set.
     for name in graphlib.TopologicalSorter(dependencies).static_order():
         for other in dependencies[name]:
-            below[name] |= bits[other] | below[other]
+            transitive[name] |= bits[other] | transitive[other]
     subnets: dict[bytes, set[str]] = {}  # Subnet resources by network.
     for name, resource in resources.items():
-        if kinds[name] == "OS::Neutron::Subnet":
+        if type_names[name] == "OS::Neutron::Subnet":
             for network in _networks(resource.properties):
                 subnets.setdefault(network, set()).add(name)
-    outward = {
-        name for name in resources if kinds[name].removeprefix("OS::Neutron::") in ROUTING_TYPES
+    routing_resources = {
+        name for name in resources if type_names[name].removeprefix("OS::Neutron::") in ROUTING_TYPES
     }
     for name, resource in resources.items():
-        service, _, noun = kinds[name].removeprefix("OS::").partition("::")
+        service, _, noun = type_names[name].removeprefix("OS::").partition("::")
         implicit = set[str]()
-        if noun in ADDRESSED_TYPES or kinds[name] == "OS::Nova::Server":
+        if noun in ADDRESSED_TYPES or type_names[name] == "OS::Nova::Server":
             implicit = implicit.union(
                 *(subnets.get(network, ()) for network in _networks(resource.properties))
             )
         if noun in ROUTE_DEPENDENT_TYPES and service in {"Neutron", "Nova"}:
-            implicit |= outward
-        own_bit, more = bits[name], 0
+            implicit |= routing_resources
+        own_bit, added_bits = bits[name], 0
         for other in implicit - dependencies[name] - {name}:
-            if not below[other] & own_bit:
+            if not transitive[other] & own_bit:
                 dependencies[name].add(other)
-                more |= bits[other] | below[other]
-        if more:
-            below = {
-                dependent: mask | more if mask & own_bit or dependent == name else mask
-                for dependent, mask in below.items()
+                added_bits |= bits[other] | transitive[other]
+        if added_bits:
+            transitive = {
+                dependent: mask | added_bits if mask & own_bit or dependent == name else mask
+                for dependent, mask in transitive.items()
             }
     return dependencies
 
@@ -105,14 +105,14 @@ def with_implicit_dependencies(
 def _networks(properties: Mapping[str, Any]) -> list[bytes]:
     """Return the unresolved network references in `properties`, encoded as JSON."""
     networks = properties.get("networks")
-    places = [properties, properties.get("external_gateway_info")]
-    places += networks if isinstance(networks, list) else []
+    containers = [properties, properties.get("external_gateway_info")]
+    containers += networks if isinstance(networks, list) else []
     keys = ("network", "network_id", "uuid", "floating_network", "floating_network_id")
     return [
         msgspec.json.encode(
             msgspec.to_builtins(container[key], str_keys=True), order="deterministic"
         )
-        for container in places
+        for container in containers
         if isinstance(container, dict)
         for key in keys
         if container.get(key) is not None

@@ -161,29 +161,29 @@ def _check_text_limits(text: str, label: str) -> None:
 
     The libyaml builder crashes the process on deep nesting, and `<<` copies aliased content.
     """
-    count, begun = 0, list[tuple[str | None, int]]()
+    count, open_collections = 0, list[tuple[str | None, int]]()
     sizes: dict[str | None, int] = {}  # Node count by anchor.
     for event in yaml.parse(text, _Loader):
         if isinstance(event, yaml.AliasEvent):
             count += sizes.get(event.anchor, 1)
         elif isinstance(event, yaml.CollectionStartEvent):
-            begun.append((event.anchor, count))
+            open_collections.append((event.anchor, count))
             sizes[event.anchor] = NODES_MAX  # A collection that contains itself is infinite.
             count += 1
         elif isinstance(event, yaml.CollectionEndEvent):
-            anchor, before = begun.pop()
+            anchor, before = open_collections.pop()
             sizes[anchor] = count - before
         elif isinstance(event, yaml.ScalarEvent):
             count += 1
-        if count > NODES_MAX or len(begun) > DEPTH_MAX + 1:
+        if count > NODES_MAX or len(open_collections) > DEPTH_MAX + 1:
             raise TemplateFault(f"the {label} is too large or too deep")
 
 
 def check_limits(value: Any, label: str) -> None:
     """Raise TemplateFault if `value` is too large or deep, or is not finite."""
-    waiting, count, chars = [(value, 0)], 0, 0
-    while waiting:
-        node, depth = waiting.pop()
+    pending, count, chars = [(value, 0)], 0, 0
+    while pending:
+        node, depth = pending.pop()
         count += 1
         chars += len(node) if isinstance(node, str) else 0
         if count > NODES_MAX or depth > DEPTH_MAX or chars > 4 * TEXT_BYTES_MAX:
@@ -192,10 +192,10 @@ def check_limits(value: Any, label: str) -> None:
             # JSON cannot store infinity or NaN.
             raise TemplateFault(f"the {label} contains a non-finite number")
         if isinstance(node, dict):
-            waiting += [(item, depth + 1) for item in (*node, *node.values())]
+            pending += [(item, depth + 1) for item in (*node, *node.values())]
         # YAML's `!!pairs` and `!!set` produce tuples and sets.
         elif isinstance(node, list | tuple | set):
-            waiting += [(item, depth + 1) for item in node]
+            pending += [(item, depth + 1) for item in node]
 
 
 SUGGESTION_PREFIX = " (did you mean "
@@ -285,7 +285,7 @@ def _groups(raw: Any, parameters: Collection[str]) -> list[dict[str, Any]]:
     Raises:
         TemplateFault: A group is malformed or names an unknown or repeated parameter.
     """
-    path, left = "parameter_groups", set(parameters)
+    path, ungrouped = "parameter_groups", set(parameters)
     if not isinstance(raw, list):
         raise TemplateFault("expected a list", path)
     for group in raw:
@@ -296,9 +296,9 @@ def _groups(raw: Any, parameters: Collection[str]) -> list[dict[str, Any]]:
             if name not in parameters:
                 text = f'there is no parameter "{name}"{did_you_mean(name, parameters)}'
                 raise TemplateFault(text, path)
-            if name not in left:
+            if name not in ungrouped:
                 raise TemplateFault(f'the parameter "{name}" may be in one group only', path)
-            left.remove(name)
+            ungrouped.remove(name)
     return raw
 
 
@@ -313,9 +313,9 @@ def _definition(name: str, value: Any, version: str) -> Definition:
         if part not in RESOURCE_KEYS or (part == "condition" and version < CONDITIONS_SINCE):
             text = f'"{part}" is not a valid resource key{did_you_mean(part, RESOURCE_KEYS)}'
             raise TemplateFault(text, path, kind="InvalidTemplateSection")
-    needs = raw.get("depends_on") or []
-    needs = [needs] if isinstance(needs, str) else needs
-    if not isinstance(needs, list) or not all(isinstance(item, str) for item in needs):
+    depends_on = raw.get("depends_on") or []
+    depends_on = [depends_on] if isinstance(depends_on, str) else depends_on
+    if not isinstance(depends_on, list) or not all(isinstance(item, str) for item in depends_on):
         raise TemplateFault("expected a name or a list of names", f"{path}.depends_on")
     policy = raw.get("deletion_policy")
     return Definition(
@@ -323,7 +323,7 @@ def _definition(name: str, value: Any, version: str) -> Definition:
         raw["type"],
         section(raw.get("properties"), f"{path}.properties"),
         section(raw.get("metadata"), f"{path}.metadata"),
-        tuple(needs),
+        tuple(depends_on),
         policy if isinstance(policy, dict) else policy_of(policy, f"{path}.deletion_policy"),
         raw.get("condition"),
         section(raw.get("update_policy"), f"{path}.update_policy"),
@@ -357,9 +357,9 @@ def _output(name: str, value: Any, version: str) -> Output:
 def check_depends_on(resources: Mapping[str, Definition]) -> None:
     """Raise TemplateFault if `depends_on` names a resource that is not defined."""
     for resource in resources.values():
-        for need in resource.depends_on:
-            if need not in resources:
-                text = f'there is no resource "{need}"{did_you_mean(need, resources)}'
+        for dependency in resource.depends_on:
+            if dependency not in resources:
+                text = f'there is no resource "{dependency}"{did_you_mean(dependency, resources)}'
                 raise TemplateFault(
                     text, f"resources.{resource.name}.depends_on", kind="InvalidTemplateReference"
                 )

@@ -31,10 +31,10 @@ def parse_template(raw: Mapping[str, Any]) -> Template:
 def functions_of(version: str) -> dict[str, Function]:
     """Return the functions of a HOT version, including CloudFormation ones."""
     cfn_functions = {**amazon_functions.FUNCTIONS, "Fn::Select": amazon_functions.heat_select}
-    lent = {
+    inherited = {
         name: cfn_functions[name] for name, end in CFN_FUNCTIONS_REMOVED_IN.items() if version < end
     }
-    return functions.functions_of(version) | lent
+    return functions.functions_of(version) | inherited
 
 
 @functools.cache
@@ -49,6 +49,6 @@ def template_version(version: str) -> TemplateVersion:
     )
 
 
-def pseudo_parameters_in(version: str, facts: Mapping[str, Any], region: str) -> Mapping[str, Any]:
+def pseudo_parameters_in(version: str, pseudo_parameters: Mapping[str, Any], region: str) -> Mapping[str, Any]:
     """Return the pseudo parameters (`stacks.pseudo_parameters`) under this format's names."""
-    return aws_pseudo_parameters(facts, region) if version in amazon.VERSIONS.values() else facts
+    return aws_pseudo_parameters(pseudo_parameters, region) if version in amazon.VERSIONS.values() else pseudo_parameters

@@ -31,10 +31,10 @@ class SecretMatcher:
         """Return True if `text` contains any secret."""
         return any(secret in text for secret in self._texts)
 
-    def sub(self, instead: str, text: str) -> str:
-        """Replace each secret in `text` with `instead`, longest secret first."""
+    def sub(self, replacement: str, text: str) -> str:
+        """Replace each secret in `text` with `replacement`, longest secret first."""
         for secret in self._texts:
-            text = text.replace(secret, instead)
+            text = text.replace(secret, replacement)
         return text
 
 

@@ -65,8 +65,8 @@ def _constraint_error(template: Template, kind: str, part: str, argument: Any, p
     if part not in CONSTRAINTS:
         return f'"{part}" is not a valid constraint{did_you_mean(part, CONSTRAINTS)}'
     # CloudFormation allows this.
-    is_of_items = (kind, part) == ("comma_delimited_list", "allowed_pattern")
-    if kind not in CONSTRAINTS[part] and not (is_of_items and template.version == VERSIONS[AMAZON]):
+    applies_to_items = (kind, part) == ("comma_delimited_list", "allowed_pattern")
+    if kind not in CONSTRAINTS[part] and not (applies_to_items and template.version == VERSIONS[AMAZON]):
         return f"{part} is not a valid constraint for type {kind}"
     match part:
         case "allowed_values" if not isinstance(argument, list):
@@ -117,11 +117,11 @@ def values(
     Raises:
         TemplateFault: A parameter is undeclared, missing or invalid.
     """
-    others = sorted(provided.keys() - template.parameters.keys())
-    if others:
+    undeclared = sorted(provided.keys() - template.parameters.keys())
+    if undeclared:
         text = (
-            f"The Parameter ({others[0]}) was not defined in "
-            f"template.{did_you_mean(others[0], template.parameters)}"
+            f"The Parameter ({undeclared[0]}) was not defined in "
+            f"template.{did_you_mean(undeclared[0], template.parameters)}"
         )
         raise TemplateFault(text, kind="UnknownUserParameter")
     result: dict[str, Any] = {}
@@ -202,9 +202,9 @@ def _typed(kind: str, value: Any, path: str) -> Any:
     return value
 
 
-def range_bounds(span: Mapping[str, Any], path: str) -> list[Any]:
+def range_bounds(bounds: Mapping[str, Any], path: str) -> list[Any]:
     """Return `min` and `max` as numbers, with None for an omitted bound."""
-    both = span.get("min"), span.get("max")
+    both = bounds.get("min"), bounds.get("max")
     return [bound if bound is None else _typed("number", bound, path) for bound in both]
 
 
@@ -225,19 +225,19 @@ def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, path: str) 
 
     if (allowed := constraint.get("allowed_values")) is not None:
         item_type = "string" if kind == "comma_delimited_list" else kind
-        words = {str(_typed(item_type, allowed_value, path)) for allowed_value in allowed}
+        allowed_texts = {str(_typed(item_type, allowed_value, path)) for allowed_value in allowed}
         for item in items:
-            if str(item) not in words and item not in allowed:
+            if str(item) not in allowed_texts and item not in allowed:
                 raise refuse(f'"{item}" is not an allowed value {allowed}')
     pattern = constraint.get("allowed_pattern")
     if pattern is not None and not all(matches_pattern(pattern, item, path) for item in items):
         raise refuse(f'"{value}" does not match pattern "{pattern}"')
-    if (span := constraint.get("range")) is not None:
-        low, high = range_bounds(span, path)
+    if (bounds := constraint.get("range")) is not None:
+        low, high = range_bounds(bounds, path)
         if (low is not None and value < low) or (high is not None and value > high):
             raise refuse(f"{value} is out of range (min: {low}, max: {high})")
-    if (span := constraint.get("length")) is not None:
-        low, high = range_bounds(span, path)
+    if (bounds := constraint.get("length")) is not None:
+        low, high = range_bounds(bounds, path)
         if not isinstance(value, str | list | dict):
             raise refuse("the value has no length")
         if len(value) < (low or 0) or (high is not None and len(value) > high):

@@ -33,8 +33,8 @@ def matches_pattern(pattern: str, text: str, path: str) -> bool:
     if not any(f"({prefix}" in pattern for prefix in AHEAD) or len(pattern) > AHEAD_CHARS_MAX:
         return _compiled(pattern, path).fullmatch(text) is not None
     for alternative in _alternatives(_without_idle(pattern)):
-        holds, rest = _match_lookaheads(alternative, text, path)
-        if _compiled(rest, path).fullmatch(text) is not None and holds:
+        is_satisfied, rest = _match_lookaheads(alternative, text, path)
+        if _compiled(rest, path).fullmatch(text) is not None and is_satisfied:
             return True
     return False
 
@@ -57,24 +57,24 @@ def _compiled(pattern: str, path: str) -> Any:
 
 def _match_lookaheads(pattern: str, text: str, path: str, depth: int = 0) -> tuple[bool, str]:
     """Return whether all leading lookaheads match, and the rest of the pattern."""
-    holds = True
+    is_satisfied = True
     while (pattern := pattern.removeprefix("^")).startswith("("):
         inner, rest = _group(pattern)
         if rest.startswith(REPEATS) or depth == DEPTH_MAX:
             break
         if inner.startswith(AHEAD):
-            is_there = _compiled(inner[2:], path).match(text) is not None
-            holds &= is_there == inner.startswith("?=")
+            is_match = _compiled(inner[2:], path).match(text) is not None
+            is_satisfied &= is_match == inner.startswith("?=")
         elif any(f"({prefix}" in inner for prefix in AHEAD):
             choices = _alternatives(inner.removeprefix("?:"))
             results = [_match_lookaheads(choice, text, path, depth + 1) for choice in choices]
-            if any(left for _, left in results):  # The group also consumes text.
+            if any(remainder for _, remainder in results):  # The group also consumes text.
                 break
-            holds &= any(matched for matched, _ in results)
+            is_satisfied &= any(matched for matched, _ in results)
         else:
             break
         pattern = rest
-    return holds, pattern
+    return is_satisfied, pattern
 
 
 def _group(pattern: str) -> tuple[str, str]:
@@ -101,11 +101,11 @@ def _alternatives(pattern: str) -> list[str]:
 
 def _without_idle(pattern: str) -> str:
     """Remove lookaheads that may match zero times, because they have no effect."""
-    at = 0
-    while (at := pattern.find("(?=", at)) >= 0:
-        _, rest = _group(pattern[at:])
+    position = 0
+    while (position := pattern.find("(?=", position)) >= 0:
+        _, rest = _group(pattern[position:])
         if rest.startswith(("*", "?")):
-            pattern = pattern[:at] + rest[1:]
+            pattern = pattern[:position] + rest[1:]
         else:
-            at += 1
+            position += 1
     return pattern

@@ -114,9 +114,9 @@ class TemplateVersion(NamedTuple):
 class Resolver:
     """Evaluator of intrinsic functions in one scope."""
 
-    def __init__(self, scope: Scope, dialect: TemplateVersion) -> None:
+    def __init__(self, scope: Scope, version: TemplateVersion) -> None:
         self.scope = scope
-        self._version = dialect
+        self._version = version
         self.chars = 0
 
     def value(self, raw: Any, location: str) -> Any:
@@ -131,7 +131,7 @@ class Resolver:
             }
             return {name: item for name, item in resolved_map.items() if item is not OMITTED}
         if isinstance(raw, list):
-            resolved_list = [self.value(item, f"{location}[{at}]") for at, item in enumerate(raw)]
+            resolved_list = [self.value(item, f"{location}[{index}]") for index, item in enumerate(raw)]
             return [item for item in resolved_list if item is not OMITTED]
         return raw
 
@@ -184,7 +184,7 @@ class Resolver:
             raise TemplateFault("expected a list", location)
         return resolved
 
-    def evaluate_condition(self, raw: Any, place: str) -> bool:
+    def evaluate_condition(self, raw: Any, location: str) -> bool:
         """Evaluate a condition: a condition name, a boolean or a condition function."""
         if isinstance(raw, bool):
             return raw
@@ -194,13 +194,13 @@ class Resolver:
             name, argument = next(iter(raw.items()))
             condition_functions = self._version.conditions
             if name in condition_functions:
-                return bool(condition_functions[name](self, argument, f"{place}.{name}"))
+                return bool(condition_functions[name](self, argument, f"{location}.{name}"))
             if name == "get_param":
-                return bool(self.value(raw, place))
+                return bool(self.value(raw, location))
             text = f'"{name}" cannot be used in a condition'
             text += did_you_mean(str(name), condition_functions)
-            raise TemplateFault(text, place)
-        raise TemplateFault("the value is not a valid condition", place)
+            raise TemplateFault(text, location)
+        raise TemplateFault("the value is not a valid condition", location)
 
 
 class Omitted:
@@ -246,14 +246,14 @@ def arguments(value: Any, location: str, *names: str, optional: Sequence[str] = 
 
 def json_size(value: Any) -> int:
     """Estimate the JSON size of `value`, counting shared parts at each occurrence."""
-    waiting, size = [value], 0
-    while waiting and size <= RESULT_CHARS_MAX:
-        item = waiting.pop()
+    pending, size = [value], 0
+    while pending and size <= RESULT_CHARS_MAX:
+        item = pending.pop()
         size += 1 + (len(item) if isinstance(item, str) else 0)
         if isinstance(item, dict):
-            waiting += (*item, *item.values())
+            pending += (*item, *item.values())
         elif isinstance(item, list):
-            waiting += item
+            pending += item
     return size
 
 

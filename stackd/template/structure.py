@@ -29,20 +29,20 @@ class Structure:
     """
 
     def __init__(
-        self, raw: Mapping[str, Any], environment: Environment, facts: Collection[str]
+        self, raw: Mapping[str, Any], environment: Environment, pseudo_parameters: Collection[str]
     ) -> None:
         self.template: Template = parse_template(raw)
         resources, version = self.template.resources, self.template.version
         all_parameters = (
-            pseudo_parameters_in(version, dict.fromkeys(facts, ""), "").keys()
+            pseudo_parameters_in(version, dict.fromkeys(pseudo_parameters, ""), "").keys()
             | self.template.parameters
         )
         self.parameter_names = frozenset(all_parameters - resources.keys())
-        kinds = {
+        type_names = {
             name: environment.type_of(name, resource.type) for name, resource in resources.items()
         }
         self.dependencies = graph.with_implicit_dependencies(
-            resources, kinds, graph.explicit_dependencies(resources, self.resources_in)
+            resources, type_names, graph.explicit_dependencies(resources, self.resources_in)
         )
 
     def resources_in(self, raw: Any) -> Iterator[str]:
@@ -63,13 +63,13 @@ class _Source:
 
 
 def structure_of(
-    raw: Mapping[str, Any], environment: Environment, facts: Collection[str]
+    raw: Mapping[str, Any], environment: Environment, pseudo_parameters: Collection[str]
 ) -> Structure:
     """Return the Structure of a template, from the cache if the template is large."""
     resources = raw.get("resources", raw.get("Resources"))
     if not isinstance(resources, dict) or len(resources) < LARGE_RESOURCES:
-        return Structure(raw, environment, facts)
-    types, names = Environment(resource_registry=environment.resource_registry), sorted(facts)
+        return Structure(raw, environment, pseudo_parameters)
+    types, names = Environment(resource_registry=environment.resource_registry), sorted(pseudo_parameters)
     return _cached_structure(_Source(repr((raw, types, names)), (raw, types, names)))
 
 

@@ -88,7 +88,7 @@ class Expressions:
         """Whether the time budget is exhausted."""
         return self._left_s <= 0
 
-    def __call__(self, expression: str, data: Any, place: str) -> Any:
+    def __call__(self, expression: str, data: Any, location: str) -> Any:
         """Evaluate an expression, or only parse it if `data` is UNKNOWN.
 
         Raises:
@@ -105,7 +105,7 @@ class Expressions:
             response = json.loads(self._answers.get(key, b""))
         except ValueError:
             self._left_s = 0
-            raise TemplateFault("evaluating the template's expressions timed out", place) from None
+            raise TemplateFault("evaluating the template's expressions timed out", location) from None
         if "error" in response:
-            raise TemplateFault(f"Bad expression: {response['error']}", place)
+            raise TemplateFault(f"Bad expression: {response['error']}", location)
         return UNKNOWN if data is UNKNOWN else response["value"]

@@ -74,9 +74,9 @@ def main() -> None:
     """
     engine, context = yaql.YaqlFactory().create(LIMITS), yaql.create_context()
     engine(PRELOAD_EXPRESSION).evaluate({}, context)
-    waiting = select.poll()
-    waiting.register(sys.stdin, select.POLLIN)
-    while [event for _, event in waiting.poll(IDLE_S * 1000)] == [select.POLLIN]:
+    poller = select.poll()
+    poller.register(sys.stdin, select.POLLIN)
+    while [event for _, event in poller.poll(IDLE_S * 1000)] == [select.POLLIN]:
         if (child := os.fork()) == 0:
             try:
                 try:
@@ -89,8 +89,8 @@ def main() -> None:
                 sys.stdout.flush()
             finally:
                 os._exit(0)
-        _, _, used = os.wait4(child, 0)
-        os.write(sys.stdout.fileno(), f"\n{used.ru_utime + used.ru_stime}\n".encode())
+        _, _, usage = os.wait4(child, 0)
+        os.write(sys.stdout.fileno(), f"\n{usage.ru_utime + usage.ru_stime}\n".encode())
 
 
 if __name__ == "__main__":

@@ -37,31 +37,31 @@ CONDITIONS = ("conditions", "Conditions", "condition")
 IFS = ("if", "Fn::If")
 
 
-def check_all(service: Service, stack: Row, design: ResolvedTemplate) -> None:
+def check_all(service: Service, stack: Row, resolved: ResolvedTemplate) -> None:
     """Validate the resources of a stack and of all its nested stacks.
 
     Raises:
         TemplateFault: A template is invalid.
     """
-    _TreeValidator(service, stack).check(stack, design, 0)
+    _TreeValidator(service, stack).check(stack, resolved, 0)
 
 
 def validate(
-    service: Service, stack: Row, design: ResolvedTemplate, borne: Collection[str]
+    service: Service, stack: Row, resolved: ResolvedTemplate, warning_codes: Collection[str]
 ) -> dict[str, str]:
     """Validate nested stacks only to the depth that Heat's validation does.
 
     Each referenced file must be a template that declares the parameters passed to it. The result
     and errors are those of `registry.check`.
     """
-    ignored_errors = check(design, borne)
+    ignored_errors = check(resolved, warning_codes)
     template_in = functools.cache(lambda text: parse_template(load_document(text)))
-    for path, kind, task in _nested_resources(service, stack, design, but=ignored_errors):
-        if isinstance(kind, File):
+    for path, resource_type, context in _nested_resources(service, stack, resolved, but=ignored_errors):
+        if isinstance(resource_type, File):
             try:
-                template = template_in(kind.text(task))
+                template = template_in(resource_type.text(context))
                 parameters.values(
-                    template, kind.parameter_values(task), {}, unknown=template.parameters
+                    template, resource_type.parameter_values(context), {}, unknown=template.parameters
                 )
             except TemplateFault as error:
                 raise _prefix_error(path, error) from None
@@ -69,25 +69,25 @@ def validate(
 
 
 def _nested_resources(
-    service: Service, stack: Row, design: ResolvedTemplate, but: Collection[str] = ()
+    service: Service, stack: Row, resolved: ResolvedTemplate, but: Collection[str] = ()
 ) -> Iterator[tuple[str, Nested, ResourceContext]]:
     """Yield the template path, type and context of each nested stack resource."""
-    design.reset_budget(design.evaluate)
-    for name, resource in design.resources.items():
-        target = design.environment.type_of(name, resource.type)
-        if name in but or not isinstance(resource_type_of(target, name), Nested):
+    resolved.reset_budget(resolved.evaluate)
+    for name, resource in resolved.resources.items():
+        type_name = resolved.environment.type_of(name, resource.type)
+        if name in but or not isinstance(resource_type_of(type_name, name), Nested):
             continue
-        _, kind, properties = properties_of(design, name)
-        assert isinstance(kind, Nested), "external_id is rejected for nested stacks"
+        _, resource_type, properties = properties_of(resolved, name)
+        assert isinstance(resource_type, Nested), "external_id is rejected for nested stacks"
         row: Row = {
             "id": PLACEHOLDER_ID,
             "name": name,
             "type": resource.type,
-            "resolved_type": target,
+            "resolved_type": type_name,
         }
         row |= {"physical_id": None, "data": {}}
-        path = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"
-        yield path, kind, ResourceContext(service, stack, row, properties)
+        path = f"resources.{name}<{type_name if isinstance(resource_type, File) else 'nested_stack'}>"
+        yield path, resource_type, ResourceContext(service, stack, row, properties)
 
 
 class _TreeValidator:
@@ -100,28 +100,28 @@ class _TreeValidator:
         self._resources_left, self._chars_left = RESOURCES_MAX, CHARS_MAX
         self._evaluate = Expressions(EXPRESSIONS_S)
 
-    def check(self, stack: Row, design: ResolvedTemplate, depth: int) -> None:
+    def check(self, stack: Row, resolved: ResolvedTemplate, depth: int) -> None:
         """Validate a stack recursively, raising TemplateFault for the first error."""
-        check(design, is_within=bool(depth))
-        self._chars_left -= design.output_size if depth else 0
-        for path, kind, task in _nested_resources(self._service, stack, design):
+        check(resolved, is_within=bool(depth))
+        self._chars_left -= resolved.output_size if depth else 0
+        for path, resource_type, context in _nested_resources(self._service, stack, resolved):
             try:
-                self._check_nested(kind, task, depth + 1)
+                self._check_nested(resource_type, context, depth + 1)
             except Refused as error:
                 # At creation, each nested stack gets its own time budget.
                 if not self._evaluate.is_spent:
                     raise _prefix_error(path, error) from None
 
-    def _check_nested(self, kind: Nested, task: ResourceContext, depth: int) -> None:
+    def _check_nested(self, resource_type: Nested, context: ResourceContext, depth: int) -> None:
         if depth > stacks.DEPTH_MAX:
             text = f"Recursion depth exceeds {stacks.DEPTH_MAX}."
             raise TemplateFault(text, kind="RequestLimitExceeded")
-        if isinstance(kind, File):
-            kind.text(task)
+        if isinstance(resource_type, File):
+            resource_type.text(context)
         left = min(self._stacks_left, self._resources_left, self._chars_left)
         if left <= 0 or self._evaluate.is_spent:
             return
-        definition = kind.sample(task)
+        definition = resource_type.sample(context)
         if definition is None:
             return
         self._stacks_left -= 1
@@ -130,19 +130,19 @@ class _TreeValidator:
             definition, template=_unknown_as_parameter(definition.template)
         )
         values = definition.environment.parameters
-        later = {name for name, value in values.items() if has_unknown(value)}
-        if not {*later, LATER}.isdisjoint(_condition_strings(definition.template)):
+        unknown_names = {name for name, value in values.items() if has_unknown(value)}
+        if not {*unknown_names, LATER}.isdisjoint(_condition_strings(definition.template)):
             parse_template(definition.template)
             return  # Its resources depend on values that are not known yet.
         environment = msgspec.structs.replace(
-            definition.environment, parameters=values | dict.fromkeys(later, "")
+            definition.environment, parameters=values | dict.fromkeys(unknown_names, "")
         )
         definition = msgspec.structs.replace(definition, files=self._files, environment=environment)
-        inner = {**task.stack, "name": task.generated_name(), "definition": _as_stored(definition)}
-        facts = {**stacks.pseudo_parameters(inner), LATER: UNKNOWN}
-        design = ResolvedTemplate(definition, facts, evaluate=self._evaluate, unknown=later)
-        self._resources_left -= len(design.template.resources)
-        self.check(inner, design, depth)
+        nested = {**context.stack, "name": context.generated_name(), "definition": _as_stored(definition)}
+        pseudo_parameters = {**stacks.pseudo_parameters(nested), LATER: UNKNOWN}
+        resolved = ResolvedTemplate(definition, pseudo_parameters, evaluate=self._evaluate, unknown=unknown_names)
+        self._resources_left -= len(resolved.template.resources)
+        self.check(nested, resolved, depth)
 
 
 def _unknown_as_parameter(value: Any) -> Any:
@@ -162,8 +162,8 @@ def _as_stored(definition: StackDefinition) -> Row:
 
 def _prefix_error(path: str, error: Refused) -> TemplateFault:
     """Prefix an error with `path`, joining it to an existing path as Heat does."""
-    between = "." if error.message.startswith(("resources.", "outputs.")) else ": "
-    return TemplateFault(f"{path}{between}{error.message}", kind=error.code)
+    separator = "." if error.message.startswith(("resources.", "outputs.")) else ": "
+    return TemplateFault(f"{path}{separator}{error.message}", kind=error.code)
 
 
 def _condition_strings(raw: Any, *, is_within: bool = False) -> Iterator[str]:

@@ -42,38 +42,38 @@ class ResourceBudget:
         self._left, self._written = RESOURCES_MAX, 0
         self._taken: list[ResolvedTemplate] = []
 
-    def charge(self, design: ResolvedTemplate) -> None:
+    def charge(self, resolved: ResolvedTemplate) -> None:
         """Charge one stack to the budget, and raise TemplateFault if it is exceeded."""
-        self._left -= len(design.resources)
+        self._left -= len(resolved.resources)
         if self._left < 0:
             text = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
             raise TemplateFault(text, kind="RequestLimitExceeded")
-        self._taken.append(design)
-        self._written += json_size([resource.properties for resource in design.resources.values()])
+        self._taken.append(resolved)
+        self._written += json_size([resource.properties for resource in resolved.resources.values()])
         if self._written + sum(template.output_size for template in self._taken) > CHARS_MAX:
             text = "The nested stacks contain too much data for one response."
             raise TemplateFault(text, kind="RequestLimitExceeded")
 
 
 def resolve_nested(
-    service: Service, stack: Row, design: ResolvedTemplate, name: str
+    service: Service, stack: Row, resolved: ResolvedTemplate, name: str
 ) -> tuple[Row, ResolvedTemplate] | None:
     """Return the row and resolved template of the nested stack of resource `name`.
 
     Return None if the resource is not a nested stack or its template cannot be resolved yet.
     """
-    target, kind, properties = properties_of(design, name)
-    if not isinstance(kind, Nested) or _has_unknown_structure(kind, properties):
+    type_name, resource_type, properties = properties_of(resolved, name)
+    if not isinstance(resource_type, Nested) or _has_unknown_structure(resource_type, properties):
         return None
     row: Row = {
         "id": PLACEHOLDER_ID,
         "name": name,
-        "type": design.resources[name].type,
-        "resolved_type": target,
+        "type": resolved.resources[name].type,
+        "resolved_type": type_name,
     }
     row |= {"physical_id": None, "data": {}}
     try:
-        definition = kind.nested_definition(
+        definition = resource_type.nested_definition(
             ResourceContext(service, stack, row, to_preview_value(properties))
         )
         files = stacks.load_definition(stack["definition"]).files
@@ -81,31 +81,31 @@ def resolve_nested(
         # Undeclared parameters are rejected at creation.
         declared = parse_template(definition.template).parameters
         values = {key: value for key, value in environment.parameters.items() if key in declared}
-        later = [key for key, value in values.items() if value == to_preview_value(UNKNOWN)]
+        unknown_names = [key for key, value in values.items() if value == to_preview_value(UNKNOWN)]
         environment = msgspec.structs.replace(environment, parameters=values)
         definition = msgspec.structs.replace(definition, files=files, environment=environment)
-        inner = {
+        nested = {
             **{key: stack[key] for key in ("project_id", "id")},
             "name": f"{stack['name']}-{name}",
             "definition": msgspec.to_builtins(definition),
         }
-        return inner, ResolvedTemplate(
-            definition, stacks.pseudo_parameters(inner), evaluate=design.evaluate, unknown=later
+        return nested, ResolvedTemplate(
+            definition, stacks.pseudo_parameters(nested), evaluate=resolved.evaluate, unknown=unknown_names
         )
     except TemplateFault:
         return None
 
 
-def _has_unknown_structure(kind: Nested, properties: Row) -> bool:
+def _has_unknown_structure(resource_type: Nested, properties: Row) -> bool:
     """Return True if a property that determines the nested template is not known yet."""
-    if isinstance(kind, File):  # Its properties are only parameter values.
+    if isinstance(resource_type, File):  # Its properties are only parameter values.
         return False
     return any(properties.get(name) is UNKNOWN for name in STRUCTURAL_PROPERTIES) or has_unknown(
         [properties.get(POLICY), properties.get("rolling_updates")]
     )
 
 
-def outline(service: Service, stack: Row, design: ResolvedTemplate) -> list[Any]:
+def outline(service: Service, stack: Row, resolved: ResolvedTemplate) -> list[Any]:
     """List all resources in the format of Heat's preview.
 
     A nested stack is represented by the list of its own resources.
@@ -113,29 +113,29 @@ def outline(service: Service, stack: Row, design: ResolvedTemplate) -> list[Any]
     Raises:
         TemplateFault: The template is invalid or too large.
     """
-    return _outline(service, stack, design, "", ResourceBudget(), stacks.DEPTH_MAX)
+    return _outline(service, stack, resolved, "", ResourceBudget(), stacks.DEPTH_MAX)
 
 
 def _outline(
     service: Service,
     stack: Row,
-    design: ResolvedTemplate,
+    resolved: ResolvedTemplate,
     parent: str,
-    room: ResourceBudget,
+    budget: ResourceBudget,
     depth: int,
 ) -> list[Any]:
-    room.charge(design)
-    users = defaultdict[str, list[str]](list)
-    for name, needs in design.dependencies.items():
-        for need in needs:
-            users[need].append(name)
+    budget.charge(resolved)
+    dependents = defaultdict[str, list[str]](list)
+    for name, dependencies in resolved.dependencies.items():
+        for dependency in dependencies:
+            dependents[dependency].append(name)
     entries: list[Any] = []
-    for name, definition in design.resources.items():
-        inner = resolve_nested(service, stack, design, name) if depth else None
-        if inner is not None:
-            entries.append(_outline(service, *inner, name, room, depth - 1))
+    for name, definition in resolved.resources.items():
+        nested = resolve_nested(service, stack, resolved, name) if depth else None
+        if nested is not None:
+            entries.append(_outline(service, *nested, name, budget, depth - 1))
             continue
-        _, kind, properties = properties_of(design, name)
+        _, resource_type, properties = properties_of(resolved, name)
         identity = {
             "stack_name": stack["name"],
             "stack_id": PLACEHOLDER_ID,
@@ -153,9 +153,9 @@ def _outline(
                 "stack_name": stack["name"],
                 "stack_identity": {**identity, "path": ""},
                 "resource_identity": {**identity, "path": f"/resources/{name}"},
-                "required_by": sorted(users[name]),
+                "required_by": sorted(dependents[name]),
                 "properties": to_preview_value(properties),
-                "attributes": dict.fromkeys(kind.attributes),
+                "attributes": dict.fromkeys(resource_type.attributes),
                 "metadata": {},
                 **({"parent_resource": parent} if parent else {}),
             }

@@ -38,33 +38,33 @@ def to_preview_value(value: Any) -> Any:
     return [to_preview_value(item) for item in value] if isinstance(value, list) else value
 
 
-def changes(design: ResolvedTemplate, resource_rows: Iterable[Row]) -> Changes:
+def changes(resolved: ResolvedTemplate, resource_rows: Iterable[Row]) -> Changes:
     """Return how and why an update changes each resource, ignoring nested stacks.
 
     Raises:
         TemplateFault: The template is invalid.
     """
     result: Changes = {}
-    for _ in steps(design, resource_rows, result, None):
+    for _ in steps(resolved, resource_rows, result, None):
         pass
     return result
 
 
-def record_prediction(design: ResolvedTemplate, row: Row, attributes: Row) -> None:
+def record_prediction(resolved: ResolvedTemplate, row: Row, attributes: Row) -> None:
     """Record the predicted attributes of a resource that the update keeps.
 
     The reference of a nested stack may come from one of its outputs.
     """
-    kind, after = (
+    resource_type, after = (
         resource_type_of(row["resolved_type"], row["name"]),
         {**row, "attributes": attributes},
     )
-    data = {"reference": kind.reference(after)} if isinstance(kind, Nested) else row["data"]
-    design.add_resource_data([{**after, "status": COMPLETE, "data": data}])
+    data = {"reference": resource_type.reference(after)} if isinstance(resource_type, Nested) else row["data"]
+    resolved.add_resource_data([{**after, "status": COMPLETE, "data": data}])
 
 
 def steps(
-    design: ResolvedTemplate,
+    resolved: ResolvedTemplate,
     resource_rows: Iterable[Row],
     result: Changes,
     live: Mapping[str, Row] | None,
@@ -77,40 +77,40 @@ def steps(
     """
     current = {row["name"]: row for row in resource_rows if not row["replaced"]}
     result |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}
-    for name in graphlib.TopologicalSorter(design.dependencies).static_order():
-        target, kind, after = properties_of(design, name)
+    for name in graphlib.TopologicalSorter(resolved.dependencies).static_order():
+        type_name, resource_type, after = properties_of(resolved, name)
         row, entry = (
             current.get(name),
-            {"resource_name": name, "resource_type": design.resources[name].type},
+            {"resource_name": name, "resource_type": resolved.resources[name].type},
         )
         if row is None or row["action"] == INIT:
             result[ADDED].append({**entry, "properties": to_preview_value(after)})
             continue
-        check_external(target, row)
+        check_external(type_name, row)
         entry |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
         observed = (live or {}).get(row["id"], {})
-        is_same, other = plan_update(row, target, after, observed, design.restored(name))
-        if is_same and live is not None:
-            check_supported(name, design.resources[name].type, other, after)
-        if row["physical_id"] and (action := design.restricted(name, other, is_same=is_same)):
+        in_place, property_changes = plan_update(row, type_name, after, observed, resolved.restored(name))
+        if in_place and live is not None:
+            check_supported(name, resolved.resources[name].type, property_changes, after)
+        if row["physical_id"] and (action := resolved.restricted(name, property_changes, is_same=in_place)):
             entry["restricted"] = action  # The update would fail at this resource.
-        if not is_same:
+        if not in_place:
             result[REPLACED].append(
-                {**entry, "properties": to_preview_value(after), "because": sorted(other)}
+                {**entry, "properties": to_preview_value(after), "because": sorted(property_changes)}
             )
             continue
-        row = {**row, "resolved_type": target, "type": design.resources[name].type}
-        is_due = bool(other) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
+        row = {**row, "resolved_type": type_name, "type": resolved.resources[name].type}
+        needs_update = bool(property_changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
         attributes = row["attributes"] or ({} if row["status"] == COMPLETE else {LATER: True})
         record_prediction(
-            design, row, kind.preview_attributes(attributes, after, other) if is_due else attributes
+            resolved, row, resource_type.preview_attributes(attributes, after, property_changes) if needs_update else attributes
         )
-        result[UPDATED if is_due else UNCHANGED].append(
-            {**entry, "properties": to_preview_value(after), "because": sorted(other)}
+        result[UPDATED if needs_update else UNCHANGED].append(
+            {**entry, "properties": to_preview_value(after), "because": sorted(property_changes)}
         )
-        if is_due and isinstance(kind, Nested):
-            yield row, kind, after
-    for name in current.keys() - design.resources.keys():
+        if needs_update and isinstance(resource_type, Nested):
+            yield row, resource_type, after
+    for name in current.keys() - resolved.resources.keys():
         row = current[name]
         result[DELETED].append(
             {

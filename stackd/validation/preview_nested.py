@@ -26,7 +26,7 @@ log = logging.getLogger("ringstack.stacks")
 Level = tuple[Row, preview.Changes]  # A stack and the changes to its resources.
 
 
-async def levels(service: Service, stack: Row, room: ResourceBudget) -> list[Level]:
+async def levels(service: Service, stack: Row, budget: ResourceBudget) -> list[Level]:
     """Preview the update in `stack` and in all nested stacks updated in place.
 
     A nested stack is skipped if its properties are unknown or its template has not been fetched.
@@ -36,12 +36,12 @@ async def levels(service: Service, stack: Row, room: ResourceBudget) -> list[Lev
         Unavailable: A service is unavailable.
     """
     result: list[Level] = []
-    await _preview_stack(service, stack, room, Expressions(), result)
+    await _preview_stack(service, stack, budget, Expressions(), result)
     return result
 
 
 async def _preview_stack(
-    service: Service, stack: Row, room: ResourceBudget, evaluate: Evaluate, result: list[Level]
+    service: Service, stack: Row, budget: ResourceBudget, evaluate: Evaluate, result: list[Level]
 ) -> ResolvedTemplate:
     """Append a stack's changes and return its template with predicted attributes.
 
@@ -50,56 +50,56 @@ async def _preview_stack(
     async with service.database.read() as db:
         resource_rows = await stacks.resources_of(db, stack["id"])
     definition = await service.offload(stacks.load_definition, stack["definition"])
-    design = await service.offload(
+    resolved = await service.offload(
         lambda: ResolvedTemplate(definition, stacks.pseudo_parameters(stack), evaluate=evaluate)
     )
-    await service.offload(room.charge, design)
+    await service.offload(budget.charge, resolved)
     secrets = await service.offload(secrets_of, definition)
     changes: preview.Changes = {}
     result.append(({**stack, "definition": {"secrets": secrets}}, changes))
-    live = await _live(service, stack, design, resource_rows) if design.converges else {}
+    live = await _live(service, stack, resolved, resource_rows) if resolved.converges else {}
     for row_id, unchanged in (
-        await _unchanged_references(service, stack, design, resource_rows)
+        await _unchanged_references(service, stack, resolved, resource_rows)
     ).items():
         live[row_id] = unchanged | live.get(row_id, {})
-    steps = preview.steps(design, resource_rows, changes, live)
+    steps = preview.steps(resolved, resource_rows, changes, live)
     while step := await service.offload(lambda: next(steps, None)):
-        row, kind, properties = step
-        if isinstance(kind, AmazonStack) or has_unknown(properties):
+        row, resource_type, properties = step
+        if isinstance(resource_type, AmazonStack) or has_unknown(properties):
             continue
-        task = ResourceContext(service, stack, row, properties)
-        await kind.plan(task)
-        nested_definition = msgspec.to_builtins(await service.offload(kind.nested_definition, task))
-        inner = {
-            **await kind.nested_stack(task),
+        context = ResourceContext(service, stack, row, properties)
+        await resource_type.plan(context)
+        nested_definition = msgspec.to_builtins(await service.offload(resource_type.nested_definition, context))
+        nested = {
+            **await resource_type.nested_stack(context),
             "definition": nested_definition,
             "parent_resource": row["name"],
         }
         # These determine the nested stack's rights.
-        inner |= {name: stack[name] for name in ("user_id", "action")}
-        inner = stacks.with_files(inner, stack["definition"]["files"])
-        within = await _preview_stack(service, inner, room, evaluate, result)
+        nested |= {name: stack[name] for name in ("user_id", "action")}
+        nested = stacks.with_files(nested, stack["definition"]["files"])
+        nested_template = await _preview_stack(service, nested, budget, evaluate, result)
         preview.record_prediction(
-            design, row, await service.offload(kind.predict_attributes, task, within)
+            resolved, row, await service.offload(resource_type.predict_attributes, context, nested_template)
         )
-    return design
+    return resolved
 
 
 async def _unchanged_references(
-    service: Service, stack: Row, design: ResolvedTemplate, resources: list[Row]
+    service: Service, stack: Row, resolved: ResolvedTemplate, resources: list[Row]
 ) -> dict[str, Row]:
     """Return `references.unchanged` by row ID, for values that no other resource determines."""
     result = {}
     for row in resources:
         name = row["name"]
-        if row["replaced"] or row["physical_id"] is None or name not in design.resources:
+        if row["replaced"] or row["physical_id"] is None or name not in resolved.resources:
             continue
         if references.has_references(resource_type_of(row["resolved_type"], name).properties):
-            target, _, properties = await service.offload(properties_of, design, name)
-            task = ResourceContext(service, stack, row, row["properties"])
-            result[row["id"]] = await references.unchanged(task, target, properties)
+            type_name, _, properties = await service.offload(properties_of, resolved, name)
+            context = ResourceContext(service, stack, row, row["properties"])
+            result[row["id"]] = await references.unchanged(context, type_name, properties)
     if result:
-        design.reset_budget(design.evaluate)  # The preview evaluates the same properties again.
+        resolved.reset_budget(resolved.evaluate)  # The preview evaluates the same properties again.
     return result
 
 
@@ -125,7 +125,7 @@ async def check_update_supported(service: Service, stack: Row) -> None:
 
 
 async def _live(
-    service: Service, stack: Row, design: ResolvedTemplate, resource_rows: list[Row]
+    service: Service, stack: Row, resolved: ResolvedTemplate, resource_rows: list[Row]
 ) -> dict[str, Row]:
     """Return the drifted properties by resource ID.
 
@@ -138,12 +138,12 @@ async def _live(
     drift_by_id = {}
     for row in resource_rows:
         name = row["name"]
-        if row["replaced"] or name not in design.resources:
+        if row["replaced"] or name not in resolved.resources:
             continue
-        target = design.environment.type_of(name, design.resources[name].type)
+        type_name = resolved.environment.type_of(name, resolved.resources[name].type)
         try:
-            task = ResourceContext(service, stack, row, row["properties"])
-            drift_by_id[row["id"]] = await drift(design, task, target)
+            context = ResourceContext(service, stack, row, row["properties"])
+            drift_by_id[row["id"]] = await drift(resolved, context, type_name)
         except NotFound:
             row |= {"action": stacks.CHECK, "status": stacks.FAILED}
         except Refused as error:

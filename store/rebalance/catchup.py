@@ -70,11 +70,11 @@ class CatchUp:
     _counted = True  # Query only devices that take part in decisions.
 
     def __init__(
-        self, cluster: Cluster, registers: Registers, pace: Throttle, *, broken: frozenset[str]
+        self, cluster: Cluster, registers: Registers, throttle: Throttle, *, broken: frozenset[str]
     ) -> None:
         self._cluster = cluster
         self._registers = registers
-        self._pace = pace
+        self._pace = throttle
         self._broken = broken
         self._epoch = cluster.epoch
         self._targets = cluster.placement.targets
@@ -127,13 +127,13 @@ class CatchUp:
         if joiner_ranges is None or not partition.majority(len(old_ranges)):
             raise QuorumNotReady(number)
         fenced = tuple(replica for replica in partition.old if replica.device in old_ranges)
-        names = sorted({range_id for ranges in old_ranges.values() for range_id in ranges})
-        self.seen += len(names)
-        for start in range(0, len(names), RANGE_CONCURRENCY):
+        range_ids = sorted({range_id for ranges in old_ranges.values() for range_id in ranges})
+        self.seen += len(range_ids)
+        for start in range(0, len(range_ids), RANGE_CONCURRENCY):
             await asyncio.gather(
                 *(
                     self._range(partition, fenced, range_id, old_ranges, joiner_ranges)
-                    for range_id in names[start : start + RANGE_CONCURRENCY]
+                    for range_id in range_ids[start : start + RANGE_CONCURRENCY]
                 )
             )
 
@@ -159,11 +159,11 @@ class CatchUp:
         common_floor = newest_common_floor(row.floor for row in rows if row is not None)
         for target, row in zip((*fenced, partition.joiner), (*rows, joiner_row), strict=True):
             if floor > (ZERO if row is None else row.floor):
-                had = b"" if target is partition.joiner else common_floor
-                call = maintenance_wire.Floor(range_id, wire.ANY_CONFIG, floor, had)
+                required_floor = b"" if target is partition.joiner else common_floor
+                call = maintenance_wire.Floor(range_id, wire.ANY_CONFIG, floor, required_floor)
                 await self._call(target, wire.FLOOR, wire.encode(call))
-        alike = [row for row in rows if row and joiner_row and row.digest == joiner_row.digest]
-        if partition.majority(len(alike)):
+        matching = [row for row in rows if row and joiner_row and row.digest == joiner_row.digest]
+        if partition.majority(len(matching)):
             return
         marker = b""
         while True:
@@ -198,7 +198,7 @@ class CatchUp:
         All replicas had the range floor `floor` before they listed their rows.
         """
         *old, joiner_rows = tables
-        work = []
+        copies = []
         for name in sorted({name for table in old for name in table}):
             rows = [table.get(name) for table in old]
             top = max(row.ballot for row in rows if row is not None)
@@ -214,12 +214,12 @@ class CatchUp:
                 for target, row in zip(fenced, rows, strict=True)
                 if row is not None and row.ballot == top
             ]
-            fact = self._is_chosen(partition, [target for target, _ in accepted])
-            sources = [target for target, is_intact in accepted if is_intact and fact]
+            is_chosen = self._is_chosen(partition, [target for target, _ in accepted])
+            sources = [target for target, is_intact in accepted if is_intact and is_chosen]
             register = where._replace(name=name.encode())
-            work.append(self._copy_to_joiner(partition, register, top, sources, floor=floor))
-        for start in range(0, len(work), NAME_CONCURRENCY):
-            await asyncio.gather(*work[start : start + NAME_CONCURRENCY])
+            copies.append(self._copy_to_joiner(partition, register, top, sources, floor=floor))
+        for start in range(0, len(copies), NAME_CONCURRENCY):
+            await asyncio.gather(*copies[start : start + NAME_CONCURRENCY])
 
     def _is_chosen(self, partition: Member, holders: list[Target]) -> bool:
         """Return True if a value accepted by `holders` may be treated as chosen."""

@@ -107,14 +107,14 @@ class Conductor:
         cluster: Cluster,
         registers: Registers,
         repository: RingRepository,
-        pace: Throttle,
+        throttle: Throttle,
         *,
         broken: frozenset[str] = frozenset(),
     ) -> None:
         self._cluster = cluster
         self._registers = registers
         self._repository = repository
-        self._pace = pace
+        self._pace = throttle
         self._broken = broken
         self._catching: CatchUp | None = None
         self._catching_for = 0
@@ -142,14 +142,14 @@ class Conductor:
             return Progress(epoch.number, epoch.joint, 0, IDLE, len(self._cluster.targets))
         if epoch.joint:
             return await self._join(epoch, tables)
-        left = movement(epoch, tables, self._repository.goal_devices)
-        progress = self._progress(epoch, 0, left, tables)
-        if (left.done or self._repository.aborting) and not self._repository.paused:
-            following = await self._repository.next_epoch()
-            if following is None:
+        remaining = movement(epoch, tables, self._repository.goal_devices)
+        progress = self._progress(epoch, 0, remaining, tables)
+        if (remaining.done or self._repository.aborting) and not self._repository.paused:
+            next_epoch = await self._repository.next_epoch()
+            if next_epoch is None:
                 return progress._replace(idle=True)
-            if not self._may_hold_more(epoch, following, tables):
-                self._publish(following)
+            if not self._may_hold_more(epoch, next_epoch, tables):
+                self._publish(next_epoch)
         return progress
 
     def _track_silence(self, epoch: Epoch, tables: Mapping[int, Table]) -> None:
@@ -157,23 +157,23 @@ class Conductor:
         silent = (device.id for device in epoch.devices if device.id not in tables)
         self._silent_since_s = {device: since.get(device, now_s) for device in silent}
 
-    def _may_hold_more(self, epoch: Epoch, following: Epoch, tables: Mapping[int, Table]) -> bool:
+    def _may_hold_more(self, epoch: Epoch, next_epoch: Epoch, tables: Mapping[int, Table]) -> bool:
         """Return True if a device that the next ring removes may still hold data.
 
         The data may be handoff copies, and a briefly silent device may yet report some.
         """
-        left_out = {device.id for device in epoch.devices} - {
-            device.id for device in following.devices
+        removed = {device.id for device in epoch.devices} - {
+            device.id for device in next_epoch.devices
         }
         now_s = asyncio.get_running_loop().time()
         if any(
             now_s - self._silent_since_s[device_id] < LOST_AFTER_S
-            for device_id in left_out - tables.keys()
+            for device_id in removed - tables.keys()
         ):
             return True
         return any(
             tables[device].pieces or any(row.registers for row in tables[device].ranges.values())
-            for device in left_out & tables.keys()
+            for device in removed & tables.keys()
         )
 
     def _has_newer_peer(self, epoch: Epoch) -> bool:
@@ -210,23 +210,23 @@ class Conductor:
         the change is being rolled back.
         """
         assert self._catching is not None
-        goal_devices, back = self._repository.goal_devices, self._repository.aborting
+        goal_devices, aborting = self._repository.goal_devices, self._repository.aborting
         if goal_devices is None:
             return False
         width = epoch.index_replicas
-        for partition in moving_partitions(epoch) if back else self._catching.waiting:
+        for partition in moving_partitions(epoch) if aborting else self._catching.waiting:
             source = epoch.source(partition, width)
             assert source is not None
             joiner = epoch.primaries(partition, width)[source.replica].id
-            if joiner not in goal_devices and (back or joiner not in tables):
+            if joiner not in goal_devices and (aborting or joiner not in tables):
                 return True
         return False
 
     def _progress(
-        self, epoch: Epoch, waiting: int, left: Movement, tables: dict[int, Table]
+        self, epoch: Epoch, waiting: int, remaining: Movement, tables: dict[int, Table]
     ) -> Progress:
         silent = len(self._cluster.targets) - len(tables)
-        return Progress(epoch.number, epoch.joint, waiting, left, silent)
+        return Progress(epoch.number, epoch.joint, waiting, remaining, silent)
 
     def _publish(self, epoch: Epoch) -> None:
         """Publish and install the successor of the ring in force.
@@ -260,11 +260,11 @@ class Conductor:
         await asyncio.gather(*(send_ring(link) for link in behind.values()))
 
 
-async def conduct(conductor: Conductor, every_s: float, changed: Changed) -> None:
+async def conduct(conductor: Conductor, every_s: float, on_progress: Changed) -> None:
     """Call `step` every `every_s` seconds forever, reporting progress to the callback."""
     while True:
         try:
-            changed(await conductor.step())
+            on_progress(await conductor.step())
         except (RingstackError, OSError) as error:
             log.warning("the ring change cannot advance yet: %s", error)
         await asyncio.sleep(every_s)

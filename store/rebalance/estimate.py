@@ -35,7 +35,7 @@ class Estimate:
         Amounts sampled in a joint epoch are ignored, because nothing moves then and new devices may
         not respond yet.
         """
-        passed_s = 0.0 if self._last_s is None else now_s - self._last_s
+        elapsed_s = 0.0 if self._last_s is None else now_s - self._last_s
         self._last_s = now_s
         if epoch + joint != self._epoch:
             self._epoch = epoch + joint
@@ -44,25 +44,25 @@ class Estimate:
         if not self._this_parts and not joint:
             self._begin(parts)
         if joint or not self._remaining_bytes:
-            self._wait(passed_s)
+            self._wait(elapsed_s)
             self._remaining_bytes = self._remaining_bytes if joint else left_bytes
             return
         moved = self._remaining_bytes - left_bytes
         self._moving = self._moving or moved > 0
         if self._moving:
-            self._moving_s += passed_s
+            self._moving_s += elapsed_s
             self._moved_bytes += max(0, moved)
         else:
-            self._wait(passed_s)
+            self._wait(elapsed_s)
         self._remaining_bytes = left_bytes
 
     def _begin(self, parts: int) -> None:
         self._this_parts = max(1, parts)
         self._first_parts += self._this_parts
 
-    def _wait(self, passed_s: float) -> None:
-        self._first_s += passed_s
-        self._this_first_s += passed_s
+    def _wait(self, elapsed_s: float) -> None:
+        self._first_s += elapsed_s
+        self._this_first_s += elapsed_s
 
     @property
     def rate_bytes_s(self) -> float:
@@ -76,5 +76,5 @@ class Estimate:
         """
         if not self.rate_bytes_s:
             return None
-        each_s = self._first_s / max(1, self._first_parts)
-        return self._remaining_bytes / self.rate_bytes_s + later_parts * each_s
+        per_part_s = self._first_s / max(1, self._first_parts)
+        return self._remaining_bytes / self.rate_bytes_s + later_parts * per_part_s

@@ -83,25 +83,25 @@ def movement(
     it is silent, because the next change redirects them.
     """
     parts = pieces = size = registers = 0
-    given_up = {
+    abandoned = {
         device.id
         for device in epoch.devices
         if goal_devices is not None and device.id not in goal_devices
     }
-    given_up -= tables.keys()
+    abandoned -= tables.keys()
     for policy in epoch.policies:
         rows = epoch.sources.get(policy.width)
         for partition in () if rows is None else rows.partitions:
-            if given_up and _new_primary(epoch, policy, partition) in given_up:
+            if abandoned and _new_primary(epoch, policy, partition) in abandoned:
                 continue
             by_layout = [
                 _remaining(epoch, policy, partition, layout, tables)
                 for layout in layouts_of(policy)
             ]
-            left = [amount for amount in by_layout if amount is not None]
-            parts += bool(left)
-            pieces += sum(amount[0] for amount in left)
-            size += sum(amount[1] for amount in left)
+            remaining = [amount for amount in by_layout if amount is not None]
+            parts += bool(remaining)
+            pieces += sum(amount[0] for amount in remaining)
+            size += sum(amount[1] for amount in remaining)
     rows = epoch.sources.get(epoch.index_replicas)
     for partition in () if rows is None else rows.partitions:
         source = epoch.source(partition, epoch.index_replicas)
@@ -143,15 +143,15 @@ def _remaining(
     if source.replica >= len(layout.pieces):
         return None
     key = (policy.id, partition, layout.pieces[source.replica])
-    homes = [device.id for device in epoch.primaries(partition, policy.width)]
-    home = homes[source.replica]
+    primaries = [device.id for device in epoch.primaries(partition, policy.width)]
+    new_primary = primaries[source.replica]
     old = tables.get(source.device.id)
     row = None if old is None else old.pieces.get(key)
-    if row is not None and not source.stays and all(device in tables for device in homes):
+    if row is not None and not source.stays and all(device in tables for device in primaries):
         return row.pieces, row.size_bytes
     if row is None and old is not None:
         return None  # The old device has released everything.
-    if source.stays and home not in tables:
+    if source.stays and new_primary not in tables:
         return None  # This is an extra copy, which repair creates once the device is back.
     fullest = max(
         (
@@ -162,7 +162,7 @@ def _remaining(
         ),
         default=(0, 0),
     )
-    new = tables[home].pieces.get(key) if home in tables else None
+    new = tables[new_primary].pieces.get(key) if new_primary in tables else None
     arrived = (0, 0) if new is None else (new.pieces, new.size_bytes)
     if arrived[0] >= min(fullest[0] * FULL_SHARE, fullest[0] - SLACK_PIECES):
         return None
@@ -193,30 +193,30 @@ def _pieces(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, int, list[L
             policy = policies[policy_id]
             layout = layout_with(policy, piece)
             touched.add((policy_id, partition, layouts_of(policy).index(layout)))
-            homes = zip(epoch.primaries(partition, policy.width), layout.pieces, strict=False)
-            if not any((primary.id, number) == (device, piece) for primary, number in homes):
+            assigned = zip(epoch.primaries(partition, policy.width), layout.pieces, strict=False)
+            if not any((primary.id, number) == (device, piece) for primary, number in assigned):
                 stray_pieces += row.pieces
                 stray_bytes += row.size_bytes
     lagging: list[Lagging] = []
     for policy_id, partition, number in sorted(touched):
         policy = policies[policy_id]
         layout = layouts_of(policy)[number]
-        homes = zip(epoch.primaries(partition, policy.width), layout.pieces, strict=False)
-        pieces = {primary.id: piece for primary, piece in homes if primary.id in tables}
+        assigned = zip(epoch.primaries(partition, policy.width), layout.pieces, strict=False)
+        pieces = {primary.id: piece for primary, piece in assigned if primary.id in tables}
         lagging += _lagging(policy_id, partition, pieces, tables)
     return stray_pieces, stray_bytes, lagging
 
 
 def _lagging(
-    policy: int, partition: int, homes: Mapping[int, int], tables: Mapping[int, Table]
+    policy: int, partition: int, piece_by_device: Mapping[int, int], tables: Mapping[int, Table]
 ) -> list[Lagging]:
     """Return the primaries whose digest differs from that of the fullest device."""
     rows = {
         device: tables[device].pieces.get((policy, partition, fragment))
-        for device, fragment in homes.items()
+        for device, fragment in piece_by_device.items()
     }
     present_rows = [row for row in rows.values() if row is not None]
-    groups = {_group((policy, partition, piece)) for piece in homes.values()}
+    groups = {_group((policy, partition, piece)) for piece in piece_by_device.values()}
     if len({row.digest for row in present_rows}) <= 1 and len(present_rows) == len(rows):
         return []
     everywhere = [
@@ -240,7 +240,7 @@ def _ranges(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, list[Laggin
     by_partition: dict[int, dict[int, tuple[int, bytes]]] = defaultdict(dict)
     for device, table in tables.items():
         for partition, row in table.ranges.items():
-            members = {member.id for one_set in epoch.index_sets(partition) for member in one_set}
+            members = {member.id for replica_set in epoch.index_sets(partition) for member in replica_set}
             if device not in members:
                 stray += row.registers
             by_partition[partition][device] = (row.registers, row.digest)

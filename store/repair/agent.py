@@ -62,7 +62,7 @@ class Healed(NamedTuple):
 async def run_repair_pass(
     cluster: Cluster,
     store: ClusterStore,
-    pace: Throttle,
+    throttle: Throttle,
     local: AbstractSet[int] | None = None,
     *,
     moving: bool = True,
@@ -79,29 +79,29 @@ async def run_repair_pass(
     if cluster.placement is not placement:
         # The tables belong to two different rings.
         return PassResult(0, 0, 0, complete=False)
-    pieces = BlobRepair(cluster, store.blobs, pace)
+    pieces = BlobRepair(cluster, store.blobs, throttle)
     complete = len(tables) == len(peers)
     local_targets = [target for target in peers.values() if local is None or target.device in local]
     local_targets = [target for target in local_targets if target.device in tables]
-    doubtful = [relearn(cluster, store.registers, pace, device) for device in local_targets]
-    complete &= all(await asyncio.gather(*doubtful))
-    registers = RegisterRepair(cluster, store.registers, pace, compared)
+    resyncs = [relearn(cluster, store.registers, throttle, device) for device in local_targets]
+    complete &= all(await asyncio.gather(*resyncs))
+    registers = RegisterRepair(cluster, store.registers, throttle, compared)
     for device in local_targets:
-        work = list(range_work(epoch, tables, device.device).items())
-        for start in range(0, len(work), PARTITION_CONCURRENCY):
-            pulling = [
+        differences = list(range_work(epoch, tables, device.device).items())
+        for start in range(0, len(differences), PARTITION_CONCURRENCY):
+            pulls = [
                 _pull(registers, device, [peers[peer_id] for peer_id in differing], partition)
-                for partition, differing in work[start : start + PARTITION_CONCURRENCY]
+                for partition, differing in differences[start : start + PARTITION_CONCURRENCY]
             ]
-            complete &= all(await asyncio.gather(*pulling))
+            complete &= all(await asyncio.gather(*pulls))
     await _drop_stray_ranges(epoch, tables, local_targets)
-    fills, gives = piece_work(epoch, tables, [target.device for target in local_targets])
+    fills, releases = piece_work(epoch, tables, [target.device for target in local_targets])
     if not moving:
         moved = moving_pieces(epoch)
         fills = [fill for fill in fills if (fill.policy, fill.partition) not in moved]
-        gives = [handoff for handoff in gives if (handoff.policy, handoff.partition) not in moved]
+        releases = [handoff for handoff in releases if (handoff.policy, handoff.partition) not in moved]
     await pieces.fill(fills)
-    complete &= await pieces.release_handoffs(gives)
+    complete &= await pieces.release_handoffs(releases)
     return PassResult(
         registers.copied, pieces.restored, pieces.handoffs_released, complete, pieces.postponed
     )
@@ -141,11 +141,11 @@ async def _pull(
 
 
 async def heal(
-    cluster: Cluster, store: ClusterStore, pace: Throttle, local: AbstractSet[int] | None = None
+    cluster: Cluster, store: ClusterStore, throttle: Throttle, local: AbstractSet[int] | None = None
 ) -> Healed:
     """Replace the pieces and registers that local devices have reported as damaged."""
-    registers = RegisterRepair(cluster, store.registers, pace)
-    pieces = BlobRepair(cluster, store.blobs, pace)
+    registers = RegisterRepair(cluster, store.registers, throttle)
+    pieces = BlobRepair(cluster, store.blobs, throttle)
     head = wire.encode(maintenance_wire.DamagesCall(HEAL_MAX))
     for device in cluster.targets:
         if local is not None and device.device not in local:
@@ -197,7 +197,7 @@ class Agent:
     async def _repair_loop(self) -> None:
         while True:
             await self._wait_for_next_pass()
-            done = await run_repair_pass(
+            result = await run_repair_pass(
                 self._cluster,
                 self._store,
                 self.pace,
@@ -205,21 +205,21 @@ class Agent:
                 moving=self.moving,
                 compared=self._compared,
             )
-            self.last = done
-            if done.registers or done.blobs or done.handoffs:
+            self.last = result
+            if result.registers or result.blobs or result.handoffs:
                 log.info(
                     "repaired %d registers and %d blobs, took %d handoffs to their primary devices",
-                    done.registers,
-                    done.blobs,
-                    done.handoffs,
+                    result.registers,
+                    result.blobs,
+                    result.handoffs,
                 )
 
     async def _wait_for_next_pass(self) -> None:
         """Wait for the next pass, briefly if the last found work or the ring changed."""
         busy = self.last.registers or self.last.blobs or self.last.handoffs
-        rest_s = (BUSY_EVERY_S if busy else EVERY_S) * (0.75 + 0.5 * self._cluster.env.random())
+        wait_s = (BUSY_EVERY_S if busy else EVERY_S) * (0.75 + 0.5 * self._cluster.env.random())
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(rest_s):
+            async with asyncio.timeout(wait_s):
                 await self._pass_requested.wait()
         self._pass_requested.clear()
 
@@ -238,10 +238,10 @@ class Agent:
         """Measure CPU contention from event loop delay, and report it to the throttle."""
         loop = asyncio.get_running_loop()
         while True:
-            wanted_s = loop.time() + LAG_SAMPLE_EVERY_S
+            expected_s = loop.time() + LAG_SAMPLE_EVERY_S
             await asyncio.sleep(LAG_SAMPLE_EVERY_S)
             now_s = loop.time()
-            self.pace.record_lag(now_s - wanted_s, now_s)
+            self.pace.record_lag(now_s - expected_s, now_s)
 
     async def watch(self) -> None:
         """Poll the local devices' client load and report it to the throttle."""

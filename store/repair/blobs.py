@@ -53,10 +53,10 @@ class BlobRepair:
     It uses the ring that was in force when it was created.
     """
 
-    def __init__(self, cluster: Cluster, blobs: Blobs, pace: Throttle) -> None:
+    def __init__(self, cluster: Cluster, blobs: Blobs, throttle: Throttle) -> None:
         self._cluster = cluster
         self._blobs = blobs
-        self._pace = pace
+        self._pace = throttle
         self._locality = Locality(cluster)
         self._placement = cluster.placement
         self._targets = self._placement.targets
@@ -68,12 +68,12 @@ class BlobRepair:
 
     async def fill(self, fills: Sequence[Fill]) -> None:
         """Restore missing pieces in the given order, several at a time."""
-        later: list[_Missing] = []
-        await self._each(self._to_fill(fills, later))
-        await self._each(self._still_missing(later))
+        deferred: list[_Missing] = []
+        await self._each(self._to_fill(fills, deferred))
+        await self._each(self._still_missing(deferred))
 
     async def _to_fill(
-        self, fills: Sequence[Fill], later: list[_Missing]
+        self, fills: Sequence[Fill], deferred: list[_Missing]
     ) -> AsyncIterator[_Missing]:
         """Yield pieces to restore, deferring those that another agent rebuilds."""
         for fill in fills:
@@ -88,12 +88,12 @@ class BlobRepair:
                     fill.piece not in piece.holders
                     and min(self._fragments_to_rebuild(piece)) != fill.piece
                 ):
-                    later.append(piece)
+                    deferred.append(piece)
                 else:
                     yield piece
 
-    async def _still_missing(self, later: Sequence[_Missing]) -> AsyncIterator[_Missing]:
-        for piece in later:
+    async def _still_missing(self, deferred: Sequence[_Missing]) -> AsyncIterator[_Missing]:
+        for piece in deferred:
             target = self._targets[piece.fill.device]
             try:
                 [is_present] = await self._have(target, [(piece.blob, piece.fill.piece)])
@@ -123,8 +123,8 @@ class BlobRepair:
         Raises:
             Unavailable: A device does not respond.
         """
-        home = self._targets[fill.device]
-        present = {(row.blob, row.fragment) async for row in self._walk(home, fill)}
+        primary = self._targets[fill.device]
+        present = {(row.blob, row.fragment) async for row in self._walk(primary, fill)}
         missing_by_blob: dict[bytes, _Missing] = {}
         for source in (self._targets[device] for device in fill.sources):
             async for row in self._walk(source, fill):
@@ -137,31 +137,31 @@ class BlobRepair:
         )
 
     async def _walk(
-        self, target: Target, where: Fill | Release
+        self, target: Target, task: Fill | Release
     ) -> AsyncIterator[maintenance_wire.BlobRow]:
         """Yield the pieces that a device holds for one policy and partition."""
         after = b""
         while True:
-            call = maintenance_wire.BlobsCall(after, BLOBS_PAGE, where.partition, where.policy)
+            call = maintenance_wire.BlobsCall(after, BLOBS_PAGE, task.partition, task.policy)
             body = await call_for_body(target.link, wire.BLOBS, target.device, wire.encode(call))
             page = maintenance_wire.decode_blobs(body)
             for row in page:
-                if (row.fragment == FULL_COPY) == (where.piece == FULL_COPY):
+                if (row.fragment == FULL_COPY) == (task.piece == FULL_COPY):
                     yield row
             if len(page) < BLOBS_PAGE:
                 return
             after = page[-1].blob + bytes((page[-1].fragment,))
 
     async def _restore(self, missing: _Missing) -> None:
-        home = self._targets[missing.fill.device]
+        primary = self._targets[missing.fill.device]
         holders = missing.holders.get(missing.fill.piece)
         try:
             if holders:
-                sources = self._locality.order(home, holders)
+                sources = self._locality.order(primary, holders)
                 policy = self._placement.policies[missing.fill.policy]
                 parts = layout_with(policy, missing.fill.piece).enough
                 await self._pace.spend(-(-missing.total // parts))
-                await self._blobs.copy_piece(missing.extent, missing.fill.piece, sources, home)
+                await self._blobs.copy_piece(missing.extent, missing.fill.piece, sources, primary)
                 self.restored += 1
             else:
                 await self._pace.spend(missing.total)
@@ -177,11 +177,11 @@ class BlobRepair:
         """Return the primaries known to lack a fragment of the stripe, by number."""
         fill = missing.fill
         policy = self._placement.policies[fill.policy]
-        looked_at = set(fill.sources)
+        scanned_devices = set(fill.sources)
         targets_by_piece: dict[int, Target] = {}
         for piece, target in self._primaries(policy, missing.blob, fill.piece):
-            looked = target.device in looked_at and target not in missing.holders.get(piece, ())
-            if target.device == fill.device or piece in fill.lacking or looked:
+            known_missing = target.device in scanned_devices and target not in missing.holders.get(piece, ())
+            if target.device == fill.device or piece in fill.lacking or known_missing:
                 targets_by_piece[piece] = target
         return targets_by_piece
 
@@ -207,9 +207,9 @@ class BlobRepair:
                         for candidate in self._targets.values()
                         if candidate.device != target.device
                     ]
-                    homes = self._placement.blob_targets(piece.blob, policy)
-                    sources = self._locality.order(target, homes)
-                    sources += [candidate for candidate in others if candidate not in homes]
+                    primaries = self._placement.blob_targets(piece.blob, policy)
+                    sources = self._locality.order(target, primaries)
+                    sources += [candidate for candidate in others if candidate not in primaries]
                     sources = [
                         candidate for candidate in sources if candidate.device != target.device
                     ]
@@ -223,37 +223,37 @@ class BlobRepair:
 
     # -- Removing handoffs ------------------------------------------------------------------------
 
-    async def release_handoffs(self, gives: Iterable[Release]) -> bool:
+    async def release_handoffs(self, releases: Iterable[Release]) -> bool:
         """Drop pieces that local devices hold for partitions they are not primary for.
 
         Return False if a required device did not respond. The affected pieces then stay in place.
         """
         complete = True
-        for give in gives:
+        for release in releases:
             try:
-                await self._release_partition(give)
+                await self._release_partition(release)
             except Unavailable as error:
                 log.debug("hand-offs: %s", error.message)
                 complete = False
         return complete
 
-    async def _release_partition(self, give: Release) -> None:
-        source = self._targets[give.device]
+    async def _release_partition(self, release: Release) -> None:
+        source = self._targets[release.device]
         page: list[bytes] = []
-        async for row in self._walk(source, give):
-            if row.fragment == give.piece:
+        async for row in self._walk(source, release):
+            if row.fragment == release.piece:
                 page.append(row.blob)
             if len(page) >= BLOBS_PAGE:
-                await self._release_pieces(source, give, page)
+                await self._release_pieces(source, release, page)
                 page = []
         if page:
-            await self._release_pieces(source, give, page)
+            await self._release_pieces(source, release, page)
 
-    async def _release_pieces(self, source: Target, give: Release, blobs: Sequence[bytes]) -> None:
-        policy, epoch = self._placement.policies[give.policy], self._placement.epoch.number
+    async def _release_pieces(self, source: Target, release: Release, blobs: Sequence[bytes]) -> None:
+        policy, epoch = self._placement.policies[release.policy], self._placement.epoch.number
         safe = set(blobs)
-        for piece, target in self._primaries(policy, blobs[0], give.piece):
-            if piece != give.piece:
+        for piece, target in self._primaries(policy, blobs[0], release.piece):
+            if piece != release.piece:
                 continue
             pieces = [(blob, piece) for blob in blobs]
             presence = await self._have(target, pieces, epoch=epoch)
@@ -261,7 +261,7 @@ class BlobRepair:
                 blob for blob, is_present in zip(blobs, presence, strict=True) if not is_present
             }
         if safe and self._cluster.placement is self._placement:
-            call = maintenance_wire.DropPieces([(blob, give.piece) for blob in sorted(safe)])
+            call = maintenance_wire.DropPieces([(blob, release.piece) for blob in sorted(safe)])
             await call_for_body(source.link, wire.DROP_PIECES, source.device, wire.encode(call))
             self.handoffs_released += len(safe)
 
@@ -283,7 +283,7 @@ class BlobRepair:
 
 async def _wait_for_any(tasks: set[asyncio.Task[None]]) -> set[asyncio.Task[None]]:
     """Wait for at least one task and return the pending ones, re-raising errors."""
-    ended, left = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    for task in ended:
+    done, pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    for task in done:
         task.result()
-    return left
+    return pending

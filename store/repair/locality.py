@@ -15,17 +15,17 @@ class Locality:
             device.id: (device.region, device.zone, device.node) for device in cluster.epoch.devices
         }
 
-    def order(self, home: Target, others: Iterable[Target]) -> list[Target]:
+    def order(self, origin: Target, others: Iterable[Target]) -> list[Target]:
         """Sort devices: connected first, then by distance from the given device, then by ID."""
         return sorted(
             others,
-            key=lambda target: (not target.bulk.up, self._distance(home, target), target.device),
+            key=lambda target: (not target.bulk.up, self._distance(origin, target), target.device),
         )
 
-    def _distance(self, home: Target, other: Target) -> int:
-        home_domain, other_domain = self._domains.get(home.device), self._domains.get(other.device)
-        if home_domain is None or other_domain is None or home_domain[0] != other_domain[0]:
+    def _distance(self, origin: Target, other: Target) -> int:
+        origin_domain, other_domain = self._domains.get(origin.device), self._domains.get(other.device)
+        if origin_domain is None or other_domain is None or origin_domain[0] != other_domain[0]:
             return 3
-        if home_domain[1] != other_domain[1]:
+        if origin_domain[1] != other_domain[1]:
             return 2
-        return int(home_domain[2] != other_domain[2])
+        return int(origin_domain[2] != other_domain[2])

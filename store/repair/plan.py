@@ -78,20 +78,20 @@ def piece_work(
         for (policy_id, partition, piece), row in table.pieces.items():
             rows_by_partition[policy_id, partition, piece == FULL_COPY][device, piece] = row
     fills: list[Fill] = []
-    gives: list[Release] = []
+    releases: list[Release] = []
     for (policy_id, partition, is_full_copy), rows in rows_by_partition.items():
         policy = policies.get(policy_id)
         if policy is None:
             continue
         view = _Partition(epoch, policy, partition, whole=is_full_copy, rows=rows, tables=tables)
         fills += view.fills(local)
-        gives += [
+        releases += [
             Release(policy_id, partition, device, piece)
             for device, piece in sorted(view.misplaced)
             if device in local
         ]
     fills.sort(key=lambda fill: (fill.spare, fill.policy, fill.partition, fill.device))
-    return fills, gives
+    return fills, releases
 
 
 class _Partition:
@@ -112,21 +112,21 @@ class _Partition:
         self._rows = rows
         self._layout = layout_for(policy, whole=whole)
         devices = epoch.primaries(partition, policy.width)
-        homes = [
+        primary_slots = [
             (device.id, piece) for device, piece in zip(devices, self._layout.pieces, strict=False)
         ]
-        self._primaries = [slot for slot in homes if slot[0] in tables]
-        self.misplaced = [slot for slot in rows if slot not in homes]
+        self._primaries = [slot for slot in primary_slots if slot[0] in tables]
+        self.misplaced = [slot for slot in rows if slot not in primary_slots]
 
     def fills(self, local: set[int]) -> list[Fill]:
         """Return fill tasks for the local devices that may lack pieces here."""
         strays = {device for device, _ in self.misplaced}
         tasks = []
-        for home in self._primaries:
-            device, piece = home
+        for primary_slot in self._primaries:
+            device, piece = primary_slot
             if device not in local:
                 continue
-            content = self._content(home)
+            content = self._content(primary_slot)
             differing = {slot[0] for slot in self._primaries if self._content(slot) != content}
             sources = strays | differing
             if not sources:
@@ -154,15 +154,15 @@ class _Partition:
         return (0, bytes(16)) if row is None else (row.pieces, row.digest)
 
     def _spare(self) -> int:
-        most = max(row.pieces for row in self._rows.values())
-        full = {slot for slot, row in self._rows.items() if row.pieces >= most * FULL_SHARE}
+        largest_count = max(row.pieces for row in self._rows.values())
+        full = {slot for slot, row in self._rows.items() if row.pieces >= largest_count * FULL_SHARE}
         copies = {piece if self._layout.coded else device for device, piece in full}
         return len(copies) - self._layout.enough
 
 
 def range_work(epoch: Epoch, tables: Mapping[int, Table], device: int) -> dict[int, list[int]]:
     """Return the peers that differ from `device`, keyed by index partition."""
-    nothing = maintenance_wire.RangeTallyRow(0, 0, 0, bytes(16))
+    empty_row = maintenance_wire.RangeTallyRow(0, 0, 0, bytes(16))
     local_rows = tables[device].ranges
     peers_by_partition: dict[int, list[int]] = {}
     partitions = {partition for table in tables.values() for partition in table.ranges}
@@ -170,13 +170,13 @@ def range_work(epoch: Epoch, tables: Mapping[int, Table], device: int) -> dict[i
         replicas = {member.id for members in epoch.index_sets(partition) for member in members}
         if device not in replicas:
             continue
-        local_row = local_rows.get(partition, nothing)
+        local_row = local_rows.get(partition, empty_row)
         peers = [
             peer
             for peer in sorted(replicas)
             if peer != device
             and peer in tables
-            and tables[peer].ranges.get(partition, nothing).digest != local_row.digest
+            and tables[peer].ranges.get(partition, empty_row).digest != local_row.digest
         ]
         if peers:
             peers_by_partition[partition] = peers

@@ -51,15 +51,15 @@ class RegisterRepair:
         self,
         cluster: Cluster,
         registers: Registers,
-        pace: Throttle,
+        throttle: Throttle,
         compared: Compared | None = None,
     ) -> None:
         self._cluster = cluster
         self._registers = registers
-        self._pace = pace
+        self._pace = throttle
         self._compared: Compared = {} if compared is None else compared
         now_s = asyncio.get_running_loop().time()
-        for key in [key for key, again_s in self._compared.items() if again_s <= now_s]:
+        for key in [key for key, due_s in self._compared.items() if due_s <= now_s]:
             del self._compared[key]
         self.copied = 0
 
@@ -124,8 +124,8 @@ class RegisterRepair:
                 fence = wire.encode(wire.Fence(row.range_id, row.stage, wire.ANY_CONFIG))
                 await call_for_body(device.link, wire.FENCE, device.device, fence)
             if row.floor > local_row.floor:
-                moves = len(self._cluster.index_replicas(row.range_id).majority.sets) > 1
-                common_floor = b"" if moves else newest_common_floor([row.floor])
+                is_moving = len(self._cluster.index_replicas(row.range_id).majority.sets) > 1
+                common_floor = b"" if is_moving else newest_common_floor([row.floor])
                 floor = wire.encode(
                     maintenance_wire.Floor(row.range_id, wire.ANY_CONFIG, row.floor, common_floor)
                 )
@@ -148,18 +148,18 @@ class RegisterRepair:
             return differing
         await asyncio.sleep(RECHECK_S)
         call = wire.StatsCall([row.range_id for row in recent], [wire.ANY_CONFIG] * len(recent))
-        now = wire.decode_stats(
+        latest_stats = wire.decode_stats(
             await call_for_body(peer.link, wire.STATS, peer.device, wire.encode(call))
         )
         written = {
-            row.range_id for row, then in zip(recent, now, strict=True) if then.digest != row.digest
+            row.range_id for row, latest in zip(recent, latest_stats, strict=True) if latest.digest != row.digest
         }
         return [row for row in differing if row.range_id not in written]
 
     async def _pull_range(
-        self, device: Target, peer: Target, their: maintenance_wire.RangeRow
+        self, device: Target, peer: Target, peer_range: maintenance_wire.RangeRow
     ) -> None:
-        range_id = their.range_id
+        range_id = peer_range.range_id
         marker = b""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
@@ -174,7 +174,7 @@ class RegisterRepair:
                     row.name: row.ballot for row in local_page.rows if not row.flags & wire.DAMAGED
                 }
                 lagging = [
-                    Register(range_id, row.name.encode(), their.stage)
+                    Register(range_id, row.name.encode(), peer_range.stage)
                     for row in peer_page.rows
                     if row.ballot > local_ballots.get(row.name, ZERO)
                     and not row.flags & wire.DAMAGED
@@ -188,8 +188,8 @@ class RegisterRepair:
             if not peer_page.truncated:
                 break
             marker = last
-        rest_s = min(PAUSE_S_MAX, PAUSE_FACTOR * (loop.time() - began_s))
-        self._compared[device.device, peer.device, range_id] = loop.time() + rest_s
+        pause_s = min(PAUSE_S_MAX, PAUSE_FACTOR * (loop.time() - began_s))
+        self._compared[device.device, peer.device, range_id] = loop.time() + pause_s
 
     async def _page(
         self,

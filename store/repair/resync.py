@@ -29,7 +29,7 @@ from store.repair.throttle import Throttle
 log = logging.getLogger("ringstack.repair")
 
 
-async def relearn(cluster: Cluster, registers: Registers, pace: Throttle, device: Target) -> bool:
+async def relearn(cluster: Cluster, registers: Registers, throttle: Throttle, device: Target) -> bool:
     """Resynchronise a device in doubt, and return False if this must be retried.
 
     The work waits MUTATION_DEADLINE_S. By then, any proposer that relied on an earlier response
@@ -44,7 +44,7 @@ async def relearn(cluster: Cluster, registers: Registers, pace: Throttle, device
             return False
         epoch = cluster.epoch
         doubts = {**await doubts_of(cluster.targets), device.device: doubt}
-        if not await Relearning(cluster, registers, pace, device, doubts).run():
+        if not await Relearning(cluster, registers, throttle, device, doubts).run():
             return False
         if cluster.epoch is not epoch:
             return False
@@ -89,11 +89,11 @@ class Relearning(CatchUp):
         self,
         cluster: Cluster,
         registers: Registers,
-        pace: Throttle,
+        throttle: Throttle,
         device: Target,
         doubts: Mapping[int, int],
     ) -> None:
-        super().__init__(cluster, registers, pace, broken=frozenset())
+        super().__init__(cluster, registers, throttle, broken=frozenset())
         self._device = device
         self._reported_doubts = doubts
         self._doubt = doubts[device.device]

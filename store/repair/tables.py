@@ -42,8 +42,8 @@ async def fetch_all(targets: Iterable[Target]) -> dict[int, Table]:
         except Unavailable:
             return target.device, None
 
-    work: list[Awaitable[tuple[int, Table | None]]] = [try_fetch(target) for target in targets]
-    results = await asyncio.gather(*work)
+    fetches: list[Awaitable[tuple[int, Table | None]]] = [try_fetch(target) for target in targets]
+    results = await asyncio.gather(*fetches)
     return {device: table for device, table in results if table is not None}
 
 

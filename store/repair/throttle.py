@@ -75,8 +75,8 @@ class Throttle:
         """Record a device's total number of client calls since it started."""
         before_s, before = self._call_counts.get(device, (now_s, client_calls))
         self._call_counts[device] = (now_s, client_calls)
-        passed_s = now_s - before_s
-        if passed_s > 0 and (client_calls - before) / passed_s > BUSY_CALLS_S:
+        elapsed_s = now_s - before_s
+        if elapsed_s > 0 and (client_calls - before) / elapsed_s > BUSY_CALLS_S:
             self._busy_until_s = now_s + IDLE_AFTER_S
             self._free_at_s = min(self._free_at_s, now_s + 1.0)
 

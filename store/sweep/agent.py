@@ -45,21 +45,21 @@ async def _tombstones(cluster: Cluster, node: str) -> None:
         await asyncio.sleep(TOMBSTONES_EVERY_S * (0.75 + 0.5 * cluster.env.random()))
         if not _is_sweeper(cluster, node):
             continue
-        done = await sweep.one_pass()
-        if done.names:
-            log.info("%d tombstones were reclaimed", done.names)
+        result = await sweep.one_pass()
+        if result.names:
+            log.info("%d tombstones were reclaimed", result.names)
 
 
 async def _orphans(cluster: Cluster, node: str) -> None:
-    sweep, room = Orphans(cluster, Throttle(RATE_BYTES_S)), Capacity(cluster)
+    sweep, capacity = Orphans(cluster, Throttle(RATE_BYTES_S)), Capacity(cluster)
     loop = asyncio.get_running_loop()
     next_check_s = loop.time() + CHECK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
     while True:
         await asyncio.sleep(CACHE_S)
         if not _is_sweeper(cluster, node):
             continue
-        if await room.low_s() is not None:
-            await _collect_urgently(sweep, room)
+        if await capacity.low_s() is not None:
+            await _collect_urgently(sweep, capacity)
         if loop.time() < next_check_s:
             continue
         next_check_s = loop.time() + CHECK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
@@ -70,7 +70,7 @@ async def _orphans(cluster: Cluster, node: str) -> None:
             log.debug("no sweep yet: %s", error.message)
 
 
-async def _collect_urgently(sweep: Orphans, room: Capacity) -> None:
+async def _collect_urgently(sweep: Orphans, capacity: Capacity) -> None:
     """Run one pass while a device is nearly full, then pause in proportion to its duration.
 
     Only a pass can free blobs that a copy has shared, or that a killed proxy had queued for
@@ -85,7 +85,7 @@ async def _collect_urgently(sweep: Orphans, room: Capacity) -> None:
         deadline_s = loop.time() + LOW_SPACE_DELAY_S
         while loop.time() < deadline_s:
             await asyncio.sleep(CACHE_S)
-            if await room.low_s() is None:
+            if await capacity.low_s() is None:
                 return False
         scan_start_s = loop.time()
         return True

@@ -70,13 +70,13 @@ class Orphans:
     def __init__(
         self,
         cluster: Cluster,
-        pace: Throttle,
+        throttle: Throttle,
         *,
         slice_blobs: int = SLICE_BLOBS,
         broken: frozenset[str] = frozenset(),
     ) -> None:
         self._cluster = cluster
-        self._pace = pace
+        self._pace = throttle
         self._slice_blobs = slice_blobs
         self._skips_grace = "sweep-without-grace" in broken
         self._tables = (False,) if "sweep-forgets-replaced" in broken else (False, True)
@@ -99,8 +99,8 @@ class Orphans:
         """
         states = (await self._states()).values()
         since_us = self._cluster.env.wall_us() - max(state.started_us for state in states)
-        passed_us = (asyncio.get_running_loop().time() - self._started_s) * 1e6
-        is_time = passed_us >= every_us and not 0 <= since_us < every_us
+        elapsed_us = (asyncio.get_running_loop().time() - self._started_s) * 1e6
+        is_time = elapsed_us >= every_us and not 0 <= since_us < every_us
         return _unfinished(states) is not None or is_time
 
     async def one_pass(self, may_sweep: Callable[[], Awaitable[bool]] | None = None) -> Swept:
@@ -183,12 +183,12 @@ class Orphans:
     async def _sweep(self) -> None:
         after = b""
         while True:
-            old, after = await self._slice(after)
-            self.scanned += len(old)
-            if old:
-                await self._exclude_referenced(old)
-            if old:
-                await self._drop(old)
+            candidates, after = await self._slice(after)
+            self.scanned += len(candidates)
+            if candidates:
+                await self._exclude_referenced(candidates)
+            if candidates:
+                await self._drop(candidates)
             if not after:
                 return
 
@@ -246,7 +246,7 @@ class Orphans:
 
     # -- Marking ----------------------------------------------------------------------------------
 
-    async def _exclude_referenced(self, old: dict[bytes, _Candidate]) -> None:
+    async def _exclude_referenced(self, candidates: dict[bytes, _Candidate]) -> None:
         """Remove from the candidates every blob that a record references.
 
         Raises:
@@ -256,7 +256,7 @@ class Orphans:
             for replaced in self._tables:
                 async for page in self._references(target, replaced=replaced):
                     for row in page:
-                        await _exclude_blobs_of(old, row.meta)
+                        await _exclude_blobs_of(candidates, row.meta)
 
     async def _references(
         self, target: Target, *, replaced: bool
@@ -306,8 +306,8 @@ def _unfinished(states: Collection[maintenance_wire.GenerationState]) -> int | N
     return number if number and is_intact else None
 
 
-async def _exclude_blobs_of(old: dict[bytes, _Candidate], meta: bytes) -> None:
+async def _exclude_blobs_of(candidates: dict[bytes, _Candidate], meta: bytes) -> None:
     for number, extent in enumerate(names.blobs_of(meta), 1):
-        old.pop(extent.blob, None)
+        candidates.pop(extent.blob, None)
         if number % REFERENCES_PER_YIELD == 0:
             await asyncio.sleep(0)

@@ -58,13 +58,13 @@ class Tombstones:
     def __init__(
         self,
         cluster: Cluster,
-        pace: Throttle,
+        throttle: Throttle,
         *,
         older_than_us: int = OLDER_THAN_US,
         broken: frozenset[str] = frozenset(),
     ) -> None:
         self._cluster = cluster
-        self._pace = pace
+        self._pace = throttle
         self._older_than_us = older_than_us
         self._broken = broken
         self._names = 0
@@ -146,9 +146,9 @@ class Tombstones:
                         targets, maintenance_wire.Floor(range_id, config, highest, common_floor)
                     )
                     floor = highest
-                had = b"" if "tombstone-early" in self._broken else had_by_all(highest)
+                reached_floor = b"" if "tombstone-early" in self._broken else had_by_all(highest)
                 await self._reclaim(
-                    targets, maintenance_wire.RowsCall(range_id, config, names, had)
+                    targets, maintenance_wire.RowsCall(range_id, config, names, reached_floor)
                 )
             if not page.after:
                 return
@@ -164,8 +164,8 @@ class Tombstones:
         clock.observe(max((clock_of(ballot) for _, ballot in names), default=0))
         ahead_us = clock.now_us() - self._older_than_us
 
-        def old(made_us: int) -> bool:
-            return made_us <= (ahead_us if made_us > wall_us else wall_us - self._older_than_us)
+        def old(created_us: int) -> bool:
+            return created_us <= (ahead_us if created_us > wall_us else wall_us - self._older_than_us)
 
         return [(name, ballot) for name, ballot in names if old(clock_of(ballot))]
 

@@ -54,8 +54,8 @@ async def _connect(url: str) -> Connection:
 class Line(NearLink):
     """A link that drops requests whose method is in `lost` and records `reports`."""
 
-    def __init__(self, site: ComputeHarness) -> None:
-        super().__init__(site, HOST)
+    def __init__(self, harness: ComputeHarness) -> None:
+        super().__init__(harness, HOST)
         self.lost: set[str] = set()
         self.reports: list[HostReport] = []
 

@@ -7,19 +7,19 @@ from typing import Any
 METRIC = "41869681-5776-46d6-91ed-cccc43b6e4e3"
 
 
-def threshold(**more: Any) -> dict[str, Any]:
+def threshold(**overrides: Any) -> dict[str, Any]:
     """Return a threshold rule over two one-minute periods."""
     defaults = {"aggregation_method": "mean", "comparison_operator": "gt", "threshold": 50.0}
-    return defaults | {"evaluation_periods": 2} | more
+    return defaults | {"evaluation_periods": 2} | overrides
 
 
-def on_metrics(rule: dict[str, Any] | None = None, **more: Any) -> dict[str, Any]:
+def on_metrics(rule: dict[str, Any] | None = None, **overrides: Any) -> dict[str, Any]:
     """Return an alarm on the mean of a metric."""
     kind = "gnocchi_aggregation_by_metrics_threshold"
     rule = threshold(metrics=[METRIC]) | (rule or {})
-    return {"name": "busy", "type": kind, f"{kind}_rule": rule} | more
+    return {"name": "busy", "type": kind, f"{kind}_rule": rule} | overrides
 
 
-def on_event(**more: Any) -> dict[str, Any]:
+def on_event(**overrides: Any) -> dict[str, Any]:
     """Return an alarm that fires on any event."""
-    return {"name": "seen", "type": "event", "event_rule": {}} | more
+    return {"name": "seen", "type": "event", "event_rule": {}} | overrides

@@ -99,7 +99,7 @@ class ApiFuzzer:
         return self._named("") if self.rng.random() < 0.3 else self.rng.choice(VALUES)
 
     def _filled(self, template: str) -> str:
-        return BLANK.sub(lambda blank: self._named(blank[1]), template) or "/"
+        return BLANK.sub(lambda match: self._named(match[1]), template) or "/"
 
     def _body(self, route: Route) -> Any:
         inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
@@ -108,25 +108,25 @@ class ApiFuzzer:
             return {action.name: self._shaped(action.body)}
         return self._shaped(route.body)
 
-    def _shaped(self, shape: Any) -> Any:
-        if not isinstance(shape, ObjectSchema) or self.rng.random() < 0.05:
+    def _shaped(self, schema: Any) -> Any:
+        if not isinstance(schema, ObjectSchema) or self.rng.random() < 0.05:
             return self._value()
-        chosen = {name for name in shape.attributes if self.rng.random() < 0.5}
-        names = sorted(chosen | set(shape.required))
-        return {name: self._shaped(shape.attributes.get(name)) for name in names}
+        chosen = {name for name in schema.attributes if self.rng.random() < 0.5}
+        names = sorted(chosen | set(schema.required))
+        return {name: self._shaped(schema.attributes.get(name)) for name in names}
 
     def _nearly(self, body: Any) -> Any:
         """Return a copy with placeholders filled in and, usually, one value replaced."""
         changed = copy.deepcopy(body)
-        places = list(_places(changed))
-        for holder, key in places:
-            if isinstance(holder[key], str):
-                holder[key] = (
-                    self._filled(holder[key]) if BLANK.search(holder[key]) else holder[key]
+        slots = list(_places(changed))
+        for container, key in slots:
+            if isinstance(container[key], str):
+                container[key] = (
+                    self._filled(container[key]) if BLANK.search(container[key]) else container[key]
                 )
-        if places and self.rng.random() < 0.7:
-            holder, key = self.rng.choice(places)
-            holder[key] = self._value()
+        if slots and self.rng.random() < 0.7:
+            container, key = self.rng.choice(slots)
+            container[key] = self._value()
         return changed
 
 

@@ -144,23 +144,23 @@ class MemoryNodes:
 class Images:
     """The real image service, sharing block storage's database and volumes."""
 
-    def __init__(self, site: BlockStorageHarness, directory: Path) -> None:
-        self._site = site
+    def __init__(self, harness: BlockStorageHarness, directory: Path) -> None:
+        self._site = harness
         # Project limits are stored in the identity tables.
-        site.run(migrate(site.database, IDENTITY))
-        self.library = site.run(
+        harness.run(migrate(harness.database, IDENTITY))
+        self.library = harness.run(
             open_library(
-                site.env,
-                site.database,
-                site.volumes.for_service(IMAGES),
+                harness.env,
+                harness.database,
+                harness.volumes.for_service(IMAGES),
                 data=directory,
                 policy_file=directory / "policy" / "image.yaml",
                 node="node1",
-                callbacks=site.callbacks,
+                callbacks=harness.callbacks,
             )
         )
         self.api = ImageAPI(self.library)
-        self.worker = create_service(self.library, site.authenticate, "http://x").worker
+        self.worker = create_service(self.library, harness.authenticate, "http://x").worker
 
     def add(
         self, data: bytes = b"", *, who: str = "demo", status: str = "active", **columns: Any
@@ -279,9 +279,9 @@ class BlockStorageHarness:
         except Refused:
             raise unauthorized() from None
 
-    def run(self, work: Any) -> Any:
+    def run(self, coroutine: Any) -> Any:
         """Run a coroutine in the harness's event loop."""
-        return self.loop.run_until_complete(work)
+        return self.loop.run_until_complete(coroutine)
 
     def run_until_idle(self) -> None:
         """Run all ready jobs, including those of the image service."""

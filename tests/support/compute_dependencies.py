@@ -52,8 +52,8 @@ ADDRESS = "http://cloud.test:5000"
 class ComputeDependency:
     """Base class for one service, with its internal API (`api`) and transaction helpers."""
 
-    def __init__(self, site: ComputeHarness, policy: Policy) -> None:
-        self.site = site
+    def __init__(self, harness: ComputeHarness, policy: Policy) -> None:
+        self.site = harness
         self.own = RequestContext(policy, SERVICE)
         self.demo = RequestContext(policy, on_behalf(DEMO, DEMO_USER))
 
@@ -76,14 +76,14 @@ class Networks(ComputeDependency):
     """The Networking service with one shared network, `NETWORK`."""
 
     def __init__(
-        self, site: ComputeHarness, authenticate: Authenticate, callbacks: Callbacks
+        self, harness: ComputeHarness, authenticate: Authenticate, callbacks: Callbacks
     ) -> None:
-        policy = Policy(networkd.rules.RULES, site.directory / "policy" / "network.yaml")
-        super().__init__(site, policy)
+        policy = Policy(networkd.rules.RULES, harness.directory / "policy" / "network.yaml")
+        super().__init__(harness, policy)
         self.service = networkd.service.Service(
-            site.env, site.database, policy, node="node1", callbacks=callbacks
+            harness.env, harness.database, policy, node="node1", callbacks=callbacks
         )
-        site.run(networkd.app.prepare(self.service))
+        harness.run(networkd.app.prepare(self.service))
         self.api = PortAPI(self.service)
         self.app = networkd.app.create_app(self.service, authenticate, ADDRESS)
 
@@ -163,22 +163,22 @@ class Images(ComputeDependency):
     """The image service with one tiny image, `IMAGE`."""
 
     def __init__(
-        self, site: ComputeHarness, authenticate: Authenticate, callbacks: Callbacks
+        self, harness: ComputeHarness, authenticate: Authenticate, callbacks: Callbacks
     ) -> None:
-        self.volumes = MemoryVolumes(site.env.wall_us)
-        policy_file = site.directory / "policy" / "image.yaml"
-        self.library = site.run(
+        self.volumes = MemoryVolumes(harness.env.wall_us)
+        policy_file = harness.directory / "policy" / "image.yaml"
+        self.library = harness.run(
             open_library(
-                site.env,
-                site.database,
+                harness.env,
+                harness.database,
                 self.volumes,
-                data=site.directory,
+                data=harness.directory,
                 policy_file=policy_file,
                 node="node1",
                 callbacks=callbacks,
             )
         )
-        super().__init__(site, self.library.policy)
+        super().__init__(harness, self.library.policy)
         self.api = ImageAPI(self.library)
         image_service = create_service(self.library, authenticate, ADDRESS)
         self.app, self.worker = image_service.app, image_service.worker
@@ -232,25 +232,25 @@ class Volumes(ComputeDependency):
     """The Block Storage service with in-memory volumes."""
 
     def __init__(
-        self, site: ComputeHarness, below: Images, authenticate: Authenticate, callbacks: Callbacks
+        self, harness: ComputeHarness, image_service: Images, authenticate: Authenticate, callbacks: Callbacks
     ) -> None:
-        policy = Policy(blockd.rules.RULES, site.directory / "policy" / "block.yaml")
-        super().__init__(site, policy)
-        self.engine = below.volumes
+        policy = Policy(blockd.rules.RULES, harness.directory / "policy" / "block.yaml")
+        super().__init__(harness, policy)
+        self.engine = image_service.volumes
         exports = CountedExports(self.engine)
-        exports.step = site.steps.step
+        exports.step = harness.steps.step
         self.service = blockd.service.Service(
-            site.env,
-            site.database,
+            harness.env,
+            harness.database,
             policy,
             self.engine,
             MemoryNodes(exports),
-            below.api,
+            image_service.api,
             MemoryChunks(),
             "node1",
             callbacks=callbacks,
         )
-        site.run(blockd.app.prepare(self.service))
+        harness.run(blockd.app.prepare(self.service))
         self.api = VolumeAPI(self.service)
         self.app = blockd.app.create_app(self.service, authenticate, ADDRESS)
         self.worker = blockd.app.create_worker(self.service)

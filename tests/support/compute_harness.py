@@ -114,8 +114,8 @@ class FakeLine(NamedTuple):
 class FakeDaemons:
     """A `computed.remote.Daemons` backed by the harness's fake hosts."""
 
-    def __init__(self, site: ComputeHarness) -> None:
-        self._site = site
+    def __init__(self, harness: ComputeHarness) -> None:
+        self._site = harness
 
     async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
         await self._site.freezers[host].freeze(server_id, lease_id)
@@ -169,8 +169,8 @@ class LocalApi:
 class NearLink(ServiceLink):
     """A host's service link to the in-process API."""
 
-    def __init__(self, site: ComputeHarness, host: str) -> None:
-        self.app, self._node = site.app, host
+    def __init__(self, harness: ComputeHarness, host: str) -> None:
+        self.app, self._node = harness.app, host
 
     async def call(
         self,
@@ -234,9 +234,9 @@ class ComputeHarness:
         self.run(prepare(self.service))
         subscribe(self.service, callbacks)
         self.app = create_app(self.service, authenticate, "http://cloud.test:5000")
-        below = (self.networks.app, self.volumes.app, self.images.app)
-        placed = placement.create_app(self.service, authenticate, "http://cloud.test:5000")
-        self.apps = {api_app.prefix: api_app for api_app in (self.app, placed, *below)}
+        dependency_apps = (self.networks.app, self.volumes.app, self.images.app)
+        placement_app = placement.create_app(self.service, authenticate, "http://cloud.test:5000")
+        self.apps = {api_app.prefix: api_app for api_app in (self.app, placement_app, *dependency_apps)}
         apps.add(*self.apps.values())
         self.worker = create_worker(self.service)
         self.networks.begin()
@@ -254,11 +254,11 @@ class ComputeHarness:
 
     def _count_writes(self) -> None:
         """Make every write transaction a step at which the process can crash."""
-        plain = self.database.write
+        original_write = self.database.write
 
         @contextlib.asynccontextmanager
         async def write() -> AsyncIterator[Connection]:
-            async with plain() as db:
+            async with original_write() as db:
                 yield db
             self.steps.step("written")
 
@@ -333,16 +333,16 @@ class ComputeHarness:
                 self.env.advance(4)
                 self.service.reported.wake(name)
 
-        flying = self.loop.create_task(run())
+        clock_task = self.loop.create_task(run())
         try:
             yield
         finally:
-            flying.cancel()
+            clock_task.cancel()
 
-    def wait_for(self, holds: Callable[[], bool]) -> None:
+    def wait_for(self, condition: Callable[[], bool]) -> None:
         """Run background tasks until a condition is true."""
         for _ in range(1000):
-            if holds():
+            if condition():
                 return
             self.run(asyncio.sleep(0.005))
         raise AssertionError("it never came")
@@ -376,9 +376,9 @@ class ComputeHarness:
         self.run(agent.reconcile_once())
         return fake
 
-    def run(self, work: Any) -> Any:
+    def run(self, coroutine: Any) -> Any:
         """Run a coroutine in the harness's event loop."""
-        return self.loop.run_until_complete(work)
+        return self.loop.run_until_complete(coroutine)
 
     def report(self, name: str) -> None:
         """Make a host reconcile and report, even if nothing has changed."""
@@ -508,15 +508,15 @@ class ComputeHarness:
         """Send a request to a path below `prefix`; `who=None` sends no token."""
         parts = urlsplit(path)
         data = raw if raw is not None else (b"" if body is None else json.dumps(body).encode())
-        sent = {b"host": b"cloud.test:5000", b"content-type": content_type.encode()}
+        request_headers = {b"host": b"cloud.test:5000", b"content-type": content_type.encode()}
         if who is not None:
-            sent[b"x-auth-token"] = self.token(who).encode()
+            request_headers[b"x-auth-token"] = self.token(who).encode()
         # Another service's microversion, including its name.
         if version is not None and " " in version:
-            sent[b"openstack-api-version"] = version.encode()
+            request_headers[b"openstack-api-version"] = version.encode()
         elif version is not None and prefix.startswith(("/compute", "/placement")):
-            sent[b"openstack-api-version"] = f"compute {version}".encode()
-        request = Request(method, prefix + parts.path, parts.query, sent)
+            request_headers[b"openstack-api-version"] = f"compute {version}".encode()
+        request = Request(method, prefix + parts.path, parts.query, request_headers)
         request.body.length = len(data)
         if data:
             request.body.feed(data)

@@ -70,10 +70,10 @@ def check_page(text: str) -> None:
     # The style sheet supports at most nine commands in one box.
     assert page.xpath("//*[@class='cmd'][count(pre) > 9]") == []
     if page.xpath("//nav") and page.xpath("//main//form[@method='post']"):
-        asks_again = page.xpath(
+        is_confirmation = page.xpath(
             "//title[starts-with(., 'Confirm')]"
         )  # A confirmation page follows one that already showed the command.
-        assert asks_again or page.xpath("//*[@class='cmd']/pre")
+        assert is_confirmation or page.xpath("//*[@class='cmd']/pre")
         assert page.xpath("//form[@method='post'][not(input[@name='shown_in'])]") == []
     counted = "ancestor::*[contains(concat(' ', @class, ' '), ' list ')]//div[@class='bulk']"
     assert page.xpath(f"//tbody//input[@type='checkbox'][not({counted})]") == []
@@ -138,11 +138,11 @@ class ConsoleSite:
         self.console = Console(self.site)
         self._loops = [asyncio.ensure_future(work()) for work in plane.loops]
 
-    def call_api(self, person: Person, method: str, target: str, body: Any = None) -> ApiReply:
+    def call_api(self, user: Person, method: str, target: str, body: Any = None) -> ApiReply:
         """Send an API request directly with a person's token, bypassing the pages."""
-        sent = {"x-auth-token": person.token}
-        visit = PageRequest(self.site, Request("GET", "/", "", {}), {})
-        return self.run(visit.call_api(method, target, body, headers=sent))
+        sent = {"x-auth-token": user.token}
+        page_request = PageRequest(self.site, Request("GET", "/", "", {}), {})
+        return self.run(page_request.call_api(method, target, body, headers=sent))
 
     def add_host(self) -> None:
         """Register a host that reports once and is too small for any server."""
@@ -156,9 +156,9 @@ class ConsoleSite:
 
         self.run(report())
 
-    def run(self, work: Any) -> Any:
+    def run(self, coroutine: Any) -> Any:
         """Run a coroutine in the harness's event loop."""
-        return self.loop.run_until_complete(work)
+        return self.loop.run_until_complete(coroutine)
 
     def close(self) -> None:
         """Stop the background tasks and close the database."""
@@ -184,8 +184,8 @@ class ConsoleSite:
 class Person:
     """A console user whose browser runs no scripts."""
 
-    def __init__(self, site: ConsoleSite, name: str = "admin", password: str = PASSWORD) -> None:
-        self._site = site
+    def __init__(self, harness: ConsoleSite, name: str = "admin", password: str = PASSWORD) -> None:
+        self._site = harness
         self.token = ""
         self.log_in(name, password)
 

@@ -40,9 +40,9 @@ class DirectLink:
     It has the methods that `proxy.authenticator.RpcAuthenticator` uses.
     """
 
-    def __init__(self, authority: Service) -> None:
-        self._verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
-        self._look_ups = Lookups(authority)
+    def __init__(self, identity_service: Service) -> None:
+        self._verifier = Authenticator(identity_service.env, identity_service.keyring, identity_service.revoked)
+        self._look_ups = Lookups(identity_service)
 
     def verify(self, token: str) -> Identity:
         return self._verifier.verify(token)
@@ -72,13 +72,13 @@ class Objects:
     `calls` lists the requests since it was last cleared.
     """
 
-    def __init__(self, env: Env, authority: Service, region: str) -> None:
+    def __init__(self, env: Env, identity_service: Service, region: str) -> None:
         masters = FixedMasters(b"m" * 32)
         model = MemoryStore(env.wall_us, POLICIES)
         store = EncryptedStore(model, env, masters, StoredKeys(model, env, masters))
-        gate = RpcAuthenticator(cast("IdentityLink", DirectLink(authority)))
-        dialects = S3Api(store, env, gate, region=region), SwiftApi(store, env, gate)
-        self._front = Router(env, *dialects, metrics=Metrics(), access=SilentLog())
+        authenticator = RpcAuthenticator(cast("IdentityLink", DirectLink(identity_service)))
+        apis = S3Api(store, env, authenticator, region=region), SwiftApi(store, env, authenticator)
+        self._front = Router(env, *apis, metrics=Metrics(), access=SilentLog())
         self.model, self.traffic = model, self._front.traffic
         self.calls: list[str] = []
         self.cut_off = ""  # Requests with this header raise Unavailable.
@@ -91,13 +91,13 @@ class Objects:
         if self.cut_off in headers:
             raise Unavailable("NoAnswer", "the object store does not answer")
         path, _, query = path.partition("?")
-        sent = {
+        request_headers = {
             name.lower().encode(): header_value.encode("latin-1")
             for name, header_value in headers.items()
         }
-        sent.setdefault(b"host", b"localhost")
-        sent[b"content-length"] = str(len(body)).encode()
-        request = Request(method, path, query, sent)
+        request_headers.setdefault(b"host", b"localhost")
+        request_headers[b"content-length"] = str(len(body)).encode()
+        request = Request(method, path, query, request_headers)
         request.body.length = len(body)
         if body:
             request.body.feed(body)

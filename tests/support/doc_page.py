@@ -22,7 +22,7 @@ def run_page(name: str, cloud: RunningCloud, directory: Path, *, more_blocks_tha
     wrapper.parent.mkdir()
     wrapper.write_text(f'#!/bin/sh\nexec {BIN}/ringstack "$@" --data {cloud.data}\n')
     wrapper.chmod(0o755)
-    done = subprocess.run(
+    result = subprocess.run(
         ["bash", "-euxo", "pipefail", "-c", "\n".join(blocks)],
         capture_output=True,
         text=True,
@@ -34,4 +34,4 @@ def run_page(name: str, cloud: RunningCloud, directory: Path, *, more_blocks_tha
         },
         timeout=600,
     )
-    assert done.returncode == 0, done.stderr[-3000:]
+    assert result.returncode == 0, result.stderr[-3000:]

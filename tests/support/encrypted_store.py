@@ -43,7 +43,7 @@ class Judged:
         self._store = store
 
     def __getattr__(self, name: str) -> Any:
-        verb = getattr(self._store, name)
+        method = getattr(self._store, name)
         if name not in {
             "get_object",
             "put_object",
@@ -52,10 +52,10 @@ class Judged:
             "compose_object",
             "update_object",
         }:
-            return verb
+            return method
 
         async def call(*args: Any, **options: Any) -> StoredObject:
-            stored = await verb(*args, **options)
+            stored = await method(*args, **options)
             attributes = Unsealed(stored.record.attributes)
             return stored._replace(
                 record=msgspec.structs.replace(stored.record, attributes=attributes)

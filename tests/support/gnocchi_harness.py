@@ -71,9 +71,9 @@ class GnocchiSite:
 
         self.run(prepare(self.service))
 
-    def run(self, work: Any) -> Any:
+    def run(self, coroutine: Any) -> Any:
         """Run a coroutine in the harness's event loop."""
-        return self.loop.run_until_complete(work)
+        return self.loop.run_until_complete(coroutine)
 
     def close(self) -> None:
         """Close the database and the event loop."""

@@ -95,9 +95,9 @@ class IdentityHarness:
         self._tokens: dict[str, str] = {}
         self.peer = ""  # Source address of requests.
 
-    def run(self, work: Any) -> Any:
+    def run(self, coroutine: Any) -> Any:
         """Run a coroutine in the harness's event loop."""
-        return self.loop.run_until_complete(work)
+        return self.loop.run_until_complete(coroutine)
 
     def close(self) -> None:
         """Close the database and the event loop."""
@@ -137,12 +137,12 @@ class IdentityHarness:
         """Send a request asynchronously; see `call`."""
         parts = urlsplit(path)
         data = raw if raw is not None else (b"" if body is None else json.dumps(body).encode())
-        sent = {b"host": b"cloud.test:5000", b"content-type": b"application/json"}
+        request_headers = {b"host": b"cloud.test:5000", b"content-type": b"application/json"}
         if token is not None:
-            sent[b"x-auth-token"] = token.encode()
+            request_headers[b"x-auth-token"] = token.encode()
         for name, value in (headers or {}).items():
-            sent[name.lower().encode()] = value.encode()
-        request = Request(method, "/identity" + parts.path, parts.query, sent)
+            request_headers[name.lower().encode()] = value.encode()
+        request = Request(method, "/identity" + parts.path, parts.query, request_headers)
         request.peer = self.peer
         request.body.length = len(data)
         if data:

@@ -128,15 +128,15 @@ class ImageHarness:
 
         async def work() -> None:
             async with self.database.write() as db:
-                for name, most in resources.items():
+                for name, maximum in resources.items():
                     if project:
                         key_columns = {"id": f"{project}-{name}", "registered_limit_id": name}
                         scope_columns = {"project_id": PROJECTS[project], "domain_id": ""}
-                        limit_row = {**key_columns, **scope_columns, "resource_limit": most}
+                        limit_row = {**key_columns, **scope_columns, "resource_limit": maximum}
                         await rows.insert(db, limits.LIMITS, limit_row)
                         continue
                     where = {"id": name, "service_id": "images", "region_id": ""}
-                    limit_row = {**where, "resource_name": name, "default_limit": most}
+                    limit_row = {**where, "resource_name": name, "default_limit": maximum}
                     await rows.insert(db, limits.REGISTERED, limit_row)
                 if await rows.by_id(db, services.TABLE, "images") is None:
                     service = {"id": "images", "type": "image", "enabled": True, "extra": {}}
@@ -148,9 +148,9 @@ class ImageHarness:
         """Return a caller's context as another service would pass it, with its own policy."""
         return RequestContext(Policy((), self.directory / "other.yaml"), self.identity(caller))
 
-    def run(self, work: Any) -> Any:
+    def run(self, coroutine: Any) -> Any:
         """Run a coroutine in the harness's event loop."""
-        return self.loop.run_until_complete(work)
+        return self.loop.run_until_complete(coroutine)
 
     def run_until_idle(self) -> None:
         """Run all jobs that are due."""
@@ -208,13 +208,13 @@ class ImageHarness:
             request.body.feed(data)
         request.body.finish()
         response = await self.app.handle(request)
-        got = response.body if isinstance(response.body, bytes) else b""
+        raw_body = response.body if isinstance(response.body, bytes) else b""
         if not isinstance(response.body, bytes):
-            got = b"".join([chunk async for chunk in response.body])
+            raw_body = b"".join([chunk async for chunk in response.body])
         names = {name.lower(): value for name, value in response.headers}
         kind = names.get("content-type", "")
         return Reply(
-            response.status, names, json.loads(got) if "json" in kind and got else None, got
+            response.status, names, json.loads(raw_body) if "json" in kind and raw_body else None, raw_body
         )
 
     def image(

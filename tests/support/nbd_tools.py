@@ -38,15 +38,15 @@ def install(*programs: str) -> None:
 
 def run(*command: str | Path, timeout_s: float = 120) -> str:
     """Run a command, assert that it succeeds and return its output."""
-    done = subprocess.run(
+    result = subprocess.run(
         [str(word) for word in command],
         capture_output=True,
         text=True,
         timeout=timeout_s,
         check=False,
     )
-    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-    return done.stdout
+    assert result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
+    return result.stdout
 
 
 def nbdsh(uri: str, script: str) -> str:

@@ -32,8 +32,8 @@ class Cloud:
         if count > 1:
             lab.join(*self.hosts)
         else:
-            under = ("ip", "-n", self.hosts[0].machine, "link", "add", "under", "type", "veth")
-            run(*under, "peer", "name", "under-far")
+            add_link = ("ip", "-n", self.hosts[0].machine, "link", "add", "under", "type", "veth")
+            run(*add_link, "peer", "name", "under-far")
             run("ip", "-n", self.hosts[0].machine, "link", "set", "under-far", "up")
         for host in self.hosts:
             run("ip", "-n", host.machine, "link", "set", "under", "mtu", str(mtu), "up")
@@ -73,8 +73,8 @@ class Cloud:
 
     def inside(self, router: Item, *command: str) -> str:
         """Run a command in a router's network namespace."""
-        space = f"{self.hosts[0].space}-r-{router['id'][:8]}"
-        return run(*command_in_namespace(space, *command))
+        namespace = f"{self.hosts[0].space}-r-{router['id'][:8]}"
+        return run(*command_in_namespace(namespace, *command))
 
 
 @contextlib.contextmanager

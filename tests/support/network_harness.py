@@ -70,9 +70,9 @@ class NetworkHarness:
         self.app = create_app(self.service, authenticate, "http://cloud.test:5000")
         self._tokens: dict[str, str] = {}
 
-    def run(self, work: Any) -> Any:
+    def run(self, coroutine: Any) -> Any:
         """Run a coroutine in the harness's event loop."""
-        return self.loop.run_until_complete(work)
+        return self.loop.run_until_complete(coroutine)
 
     def close(self) -> None:
         """Close the database and the event loop."""
@@ -126,12 +126,12 @@ class NetworkHarness:
         """Send a request below /network/v2.0, or below /network if `path` starts with `//`."""
         parts = urlsplit(path[1:] if path.startswith("//") else f"/v2.0{path}")
         data = raw if raw is not None else (b"" if body is None else json.dumps(body).encode())
-        sent = {b"host": b"cloud.test:5000", b"content-type": b"application/json"}
+        request_headers = {b"host": b"cloud.test:5000", b"content-type": b"application/json"}
         if who is not None:
-            sent[b"x-auth-token"] = self.token(who).encode()
+            request_headers[b"x-auth-token"] = self.token(who).encode()
         for name, value in (headers or {}).items():
-            sent[name.lower().encode()] = value.encode()
-        request = Request(method, f"/network{parts.path}", parts.query, sent)
+            request_headers[name.lower().encode()] = value.encode()
+        request = Request(method, f"/network{parts.path}", parts.query, request_headers)
         request.body.length = len(data)
         if data:
             request.body.feed(data)
@@ -181,10 +181,10 @@ class NetworkHarness:
         """Create a network with one subnet, and return both."""
         new_network = self.make("network", who=who, name="net")
         version = 6 if ":" in cidr else 4
-        inner = self.make(
+        new_subnet = self.make(
             "subnet", who=who, network_id=new_network["id"], cidr=cidr, ip_version=version, **subnet
         )
-        return new_network, inner
+        return new_network, new_subnet
 
     def outside(self, cidr: str = "172.24.4.0/24", name: str = "public") -> Item:
         """Create an external network with a subnet."""

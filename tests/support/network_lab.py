@@ -74,16 +74,16 @@ def install() -> None:
 
 def run(*command: str, check: bool = True, timeout_s: float = 20.0) -> str:
     """Run a command and return its output."""
-    done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
-    assert not check or done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-    return done.stdout
+    result = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
+    assert not check or result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
+    return result.stdout
 
 
-def until(true: Callable[[], Any], timeout_s: float = 10.0, what: str = "") -> Any:
+def until(condition: Callable[[], Any], timeout_s: float = 10.0, what: str = "") -> Any:
     """Poll a function until it returns a true value, and return that value."""
     deadline = time.monotonic() + timeout_s
-    while not (value := true()):
-        assert time.monotonic() < deadline, f"{what or true} took too long"
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"{what or condition} took too long"
         time.sleep(0.02)
     return value
 
@@ -215,8 +215,8 @@ class Guest:
         """Wait for the agent to create the port's tap, and connect to it."""
         device = f"tap{self.port_id[:11]}"
         until(lambda: self.host.wired(self.port_id), what=f"{device} of {self.name}")
-        far = call_in_namespace(self.host.space, lambda: tap.open_tap(device))
-        self._files = (self._own, far)
+        host_tap = call_in_namespace(self.host.space, lambda: tap.open_tap(device))
+        self._files = (self._own, host_tap)
         self.lab.cables.connect(*self._files)
 
     def unplug(self) -> None:
@@ -230,8 +230,8 @@ class Guest:
     def dhcp(self) -> str:
         """Run a DHCP client and return the address that the guest obtained."""
         client = ("busybox", "udhcpc", "-i", "eth0", "-n", "-q", "-f", "-t", "5", "-T", "1")
-        wants = ("-O", "staticroutes", "-O", "mtu", "-s", str(self.lab.script))
-        self(*client, *wants)
+        options = ("-O", "staticroutes", "-O", "mtu", "-s", str(self.lab.script))
+        self(*client, *options)
         return self.address()
 
     def address(self) -> str:
@@ -247,10 +247,10 @@ class Guest:
     def reaches(self, address: str, port: int) -> bool:
         """Return True if a TCP connection succeeds."""
         command = ("nc", "-z", "-w", "1", address, str(port))
-        done = subprocess.run(
+        result = subprocess.run(
             command_in_namespace(self.name, *command), capture_output=True, check=False
         )
-        return done.returncode == 0
+        return result.returncode == 0
 
     def serve(self, port: int) -> None:
         """Listen on a TCP port, accepting all connections and discarding their data."""

@@ -18,22 +18,22 @@ ON_NODE1 = Binding("server-1", "compute:nova", "node1")
 Act = Callable[[PortAPI, Connection, RequestContext], Awaitable[Any]]
 
 
-def do(site: NetworkHarness, act: Act, caller: str = "demo") -> Any:
+def do(harness: NetworkHarness, act: Act, caller: str = "demo") -> Any:
     """Run a function in one transaction of a higher-level service, for a caller."""
 
     async def run() -> Any:
-        context = RequestContext(NO_RULES, site.identity(caller))
-        async with site.database.write() as db:
-            return await act(PortAPI(site.service), db, context)
+        context = RequestContext(NO_RULES, harness.identity(caller))
+        async with harness.database.write() as db:
+            return await act(PortAPI(harness.service), db, context)
 
-    return site.run(run())
+    return harness.run(run())
 
 
-def created(site: NetworkHarness, network: Item, **more: Any) -> Port:
+def created(harness: NetworkHarness, network: Item, **more: Any) -> Port:
     """Create a port for a server in the demo project."""
     options = {"binding": ON_NODE1, "project_id": PROJECTS["demo"], **more}
     caller = options.pop("who", "demo")
     port: Port = do(
-        site, lambda api, db, me: api.create_port(db, me, network["id"], **options), caller
+        harness, lambda api, db, me: api.create_port(db, me, network["id"], **options), caller
     )
     return port

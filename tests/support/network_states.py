@@ -67,8 +67,8 @@ def rules(draw: Any) -> Rule:
 
 
 def addresses(net: int, number: int) -> tuple[Address, ...]:
-    four = Address(uuid(2, net), f"10.{net}.0.{number + 10}")
-    return (four, Address(uuid(3, net), f"2001:db8:{net}::{number + 10:x}"))
+    ipv4 = Address(uuid(2, net), f"10.{net}.0.{number + 10}")
+    return (ipv4, Address(uuid(3, net), f"2001:db8:{net}::{number + 10:x}"))
 
 
 @st.composite
@@ -144,13 +144,13 @@ def networks(draw: Any, net: int) -> Network:
 
 @st.composite
 def routers(draw: Any, nets: list[int], number: int) -> Router:
-    legs = []
+    interfaces = []
     for net in nets:
         port = uuid(8, number * 10 + net)
         cidrs = (FOUR[net], SIX[net])
-        both = ((f"10.{net}.0.{number + 1}", 24), (f"2001:db8:{net}::1", 64))
-        legs.append(
-            RouterPort(port, uuid(1, net), f"fa:16:3e:01:{number:02x}:{net:02x}", both, cidrs)
+        interface_addresses = ((f"10.{net}.0.{number + 1}", 24), (f"2001:db8:{net}::1", 64))
+        interfaces.append(
+            RouterPort(port, uuid(1, net), f"fa:16:3e:01:{number:02x}:{net:02x}", interface_addresses, cidrs)
         )
     gateway = None
     if draw(st.booleans()):
@@ -167,7 +167,7 @@ def routers(draw: Any, nets: list[int], number: int) -> Router:
     return Router(
         uuid(4, number),
         up=draw(st.booleans()),
-        ports=tuple(legs),
+        ports=tuple(interfaces),
         gateway=gateway,
         gateway_addresses=("203.0.113.1",) if gateway else (),
         translate=draw(st.booleans()),

@@ -42,12 +42,12 @@ class ObjectStore:
     ) -> Reply:
         """Send one request to the Swift API."""
         path, _, query = path.partition("?")
-        sent = {
+        request_headers = {
             name.lower().encode(): header_value.encode("latin-1")
             for name, header_value in (headers or {}).items()
         }
-        sent[b"content-length"] = str(len(body or b"")).encode()
-        request = Request(method, path, query, sent)
+        request_headers[b"content-length"] = str(len(body or b"")).encode()
+        request = Request(method, path, query, request_headers)
         request.body.length = len(body or b"")
         if body:
             request.body.feed(body)
@@ -60,9 +60,9 @@ class ObjectStore:
         self, project_id: str, method: str, path: str, **headers: str
     ) -> Reply:
         """Send a request as a project member; `_` in header names becomes a hyphen."""
-        sent = {name.replace("_", "-"): header_value for name, header_value in headers.items()}
-        sent["X-Auth-Token"] = self.token_of(project_id, "someone")
-        return await self.call(method, f"/v1/AUTH_{project_id}{path}", headers=sent)
+        request_headers = {name.replace("_", "-"): header_value for name, header_value in headers.items()}
+        request_headers["X-Auth-Token"] = self.token_of(project_id, "someone")
+        return await self.call(method, f"/v1/AUTH_{project_id}{path}", headers=request_headers)
 
     async def names(self, project_id: str) -> list[str]:
         """Return the names of a project's containers."""

@@ -67,12 +67,12 @@ def template_of(outputs: Any = None, **resources: Any) -> dict[str, Any]:
     return {"heat_template_version": VERSION, "resources": resources, "outputs": output_section}
 
 
-def call_service(site: OrchestrationHarness, method: str, path: str, body: Any = None) -> Any:
+def call_service(harness: OrchestrationHarness, method: str, path: str, body: Any = None) -> Any:
     """Call another service as an admin; return the body, or the status on an error."""
     context = RequestContext(
-        site.stackd.policy, on_behalf(PROJECTS["demo"], "someone", is_admin=True)
+        harness.stackd.policy, on_behalf(PROJECTS["demo"], "someone", is_admin=True)
     )
-    status, response_body = site.run(site.service.apps.ask(context, method, path, body))
+    status, response_body = harness.run(harness.service.apps.ask(context, method, path, body))
     return response_body if status < 300 else status
 
 
@@ -282,10 +282,10 @@ def model_of(action: str) -> OperationModel:
 
 
 def store_template(
-    site: OrchestrationHarness, project: str, body: bytes, name: str = "a%20b.yaml"
+    harness: OrchestrationHarness, project: str, body: bytes, name: str = "a%20b.yaml"
 ) -> None:
     """Upload a template as an object in a project's container."""
-    token = site.objects.token_of(PROJECTS[project], "u")
+    token = harness.objects.token_of(PROJECTS[project], "u")
     for path, data in ((f"{project}-box", b""), (f"{project}-box/{name}", body)):
         target, sent = f"/v1/AUTH_{PROJECTS[project]}/{path}", {"X-Auth-Token": token}
-        assert site.run(site.objects.call("PUT", target, data, headers=sent)).status < 300
+        assert harness.run(harness.objects.call("PUT", target, data, headers=sent)).status < 300

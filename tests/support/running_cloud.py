@@ -35,15 +35,15 @@ class RunningCloud:
 
     def command(self, *arguments: str, check: bool = True) -> str:
         """Run `ringstack ... --data DIR` and return its output."""
-        done = subprocess.run(
+        result = subprocess.run(
             [*self.inside, BIN / "ringstack", *arguments, "--data", str(self.data)],
             capture_output=True,
             text=True,
             check=False,
             timeout=120,
         )
-        assert not check or done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        assert not check or result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
 
     def up(self, *arguments: str, guests: bool = False) -> str:
         """Start or restart the cloud, without compute and networks unless `guests` is set."""
@@ -92,7 +92,7 @@ class RunningCloud:
             "AWS_RETRY_MODE": "standard",
             **self.env,
         }
-        done = subprocess.run(
+        result = subprocess.run(
             [*self.inside, *map(str, arguments)],
             env=environment,
             cwd=cwd or self.data.parent,
@@ -101,8 +101,8 @@ class RunningCloud:
             check=False,
             timeout=600,
         )
-        assert not check or done.returncode == 0, f"{arguments}\n{done.stdout}\n{done.stderr}"
-        return done
+        assert not check or result.returncode == 0, f"{arguments}\n{result.stdout}\n{result.stderr}"
+        return result
 
 
 class Killer(threading.Thread):

@@ -24,10 +24,10 @@ class ServedSite:
     `wait` runs a client in a thread while the harness serves its requests.
     """
 
-    def __init__(self, site: ComputeHarness, **services: str) -> None:
-        self.site = site
+    def __init__(self, harness: ComputeHarness, **services: str) -> None:
+        self.site = harness
         self._server = ApiServer(self._handle)
-        port = site.run(self._server.listen("127.0.0.1"))
+        port = harness.run(self._server.listen("127.0.0.1"))
         self.url = f"http://127.0.0.1:{port}"
         password = secrets.token_hex(16)
         self.env = {
@@ -40,17 +40,17 @@ class ServedSite:
             "OS_REGION_NAME": REGION,
             "OS_IDENTITY_API_VERSION": "3",
         }
-        site.run(self._open(password))
+        harness.run(self._open(password))
         for kind, path in services.items():
             self._offer(kind, self.url + path)
 
     async def _open(self, password: str) -> None:
-        site, policy = self.site, self.site.directory / "policy"
+        harness, policy = self.site, self.site.directory / "policy"
         files = {
             "policy_file": policy / "identity.yaml",
             "federation_file": policy / "federation.yaml",
         }
-        authority = await open_service(site.env, site.database, site.keyring, **files)
+        authority = await open_service(harness.env, harness.database, harness.keyring, **files)
         plan = Plan(
             admin_name="admin",
             admin_password=password,
@@ -64,7 +64,7 @@ class ServedSite:
             object_url=f"{self.url}/v1/AUTH_$(project_id)s",
         )
         await bootstrap(authority, plan)
-        site.apps["/identity"] = create_app(authority, self.url)
+        harness.apps["/identity"] = create_app(authority, self.url)
 
     async def _handle(self, request: Request) -> Response:
         app = self.site.apps.get("/" + request.path.split("/")[1])
@@ -84,9 +84,9 @@ class ServedSite:
         assert reply.status == 201, reply
         return reply.body
 
-    def wait(self, work: Callable[[], T]) -> T:
+    def wait(self, function: Callable[[], T]) -> T:
         """Run a blocking function in a thread while serving requests; return its result."""
-        result: T = self.site.run(self.site.loop.run_in_executor(None, work))
+        result: T = self.site.run(self.site.loop.run_in_executor(None, function))
         return result
 
     def close(self) -> None:

@@ -11,11 +11,11 @@ from pathlib import Path
 
 def command(*arguments: str | Path) -> str:
     """Run a system command and return its output."""
-    done = subprocess.run(
+    result = subprocess.run(
         [str(argument) for argument in arguments], capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0, f"{arguments}: {done.stderr}"
-    return done.stdout
+    assert result.returncode == 0, f"{arguments}: {result.stderr}"
+    return result.stdout
 
 
 @contextlib.contextmanager

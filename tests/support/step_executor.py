@@ -35,20 +35,20 @@ class StepExecutor:
     async def pass_once(self, desired: DesiredHostState) -> int:
         """Run one reconcile pass and return the number of planned steps."""
         planned = steps(desired, await self._hypervisor.observe(), self.done)
-        left: set[str] = set()
+        failed: set[str] = set()
         self.faults = {}
         for step in planned:
-            if step.server_id in left:
+            if step.server_id in failed:
                 continue
             try:
                 await self._perform(step)
             except (TimeoutError, RingstackError, OSError) as error:
-                left.add(step.server_id)
+                failed.add(step.server_id)
                 self.faults[step.server_id] = str(error)
                 log.warning("%s of server %s: %s", step.verb, step.server_id, error)
         desired_ids = {server.server_id for server in desired.servers}
-        for gone in [name for name in self.done if name not in desired_ids]:
-            del self.done[gone]
+        for server_id in [name for name in self.done if name not in desired_ids]:
+            del self.done[server_id]
         return len(planned)
 
     async def _perform(self, step: Step) -> None:
@@ -61,40 +61,40 @@ class StepExecutor:
             self.done[step.server_id] = step.command
 
     async def _shutdown(self, step: Step) -> None:
-        asked_s = self._asked_s.get(step.server_id)
-        if asked_s is None:
+        requested_s = self._asked_s.get(step.server_id)
+        if requested_s is None:
             self._asked_s[step.server_id] = self._now_s()
             await self._hypervisor.shutdown(step.server_id)
-        elif self._now_s() - asked_s >= step.stop_s:
+        elif self._now_s() - requested_s >= step.stop_s:
             del self._asked_s[step.server_id]
             await self._hypervisor.stop(step.server_id)
 
     async def _call(self, step: Step) -> None:
-        machine, name = self._hypervisor, step.server_id
+        hypervisor, name = self._hypervisor, step.server_id
         if step.verb == reconcile.DEFINE:
             assert step.domain is not None
-            await machine.define(step.domain)
+            await hypervisor.define(step.domain)
         elif step.disk is not None:
             grow = step.verb == reconcile.RESIZE_DISK
-            await (machine.resize_disk if grow else machine.attach_disk)(name, step.disk)
+            await (hypervisor.resize_disk if grow else hypervisor.attach_disk)(name, step.disk)
         elif step.interface is not None:
-            await machine.attach_interface(name, step.interface)
+            await hypervisor.attach_interface(name, step.interface)
         elif step.verb == reconcile.DETACH_DISK:
-            await machine.detach_disk(name, step.name)
+            await hypervisor.detach_disk(name, step.name)
         elif step.verb == reconcile.DETACH_INTERFACE:
-            await machine.detach_interface(name, step.name)
+            await hypervisor.detach_interface(name, step.name)
         elif step.verb == reconcile.DESTROY:
             try:
-                await machine.destroy(name)
+                await hypervisor.destroy(name)
             except NotFound:
                 return
         elif step.verb != reconcile.DONE:
             verbs = {
-                reconcile.START: machine.start,
-                reconcile.STOP: machine.stop,
-                reconcile.PAUSE: machine.pause,
-                reconcile.RESUME: machine.resume,
-                reconcile.SUSPEND: machine.suspend,
+                reconcile.START: hypervisor.start,
+                reconcile.STOP: hypervisor.stop,
+                reconcile.PAUSE: hypervisor.pause,
+                reconcile.RESUME: hypervisor.resume,
+                reconcile.SUSPEND: hypervisor.suspend,
             }
             await verbs[step.verb](name)
 

@@ -44,9 +44,9 @@ KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)
 class MeterLink(NearLink):
     """A host's service link to the in-process Metric API."""
 
-    def __init__(self, site: MeterSite, host: str) -> None:
-        super().__init__(site, host)
-        self.app = site.apps["/metric"]
+    def __init__(self, harness: MeterSite, host: str) -> None:
+        super().__init__(harness, host)
+        self.app = harness.apps["/metric"]
 
 
 class MeterSite(OrchestrationHarness):

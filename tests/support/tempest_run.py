@@ -98,7 +98,7 @@ def run(
         [tempest, "init", workspace], check=True, capture_output=True, env=environment, timeout=120
     )
     (workspace / "etc" / "tempest.conf").write_text(configuration)
-    done = subprocess.run(
+    result = subprocess.run(
         [*inside, tempest, "run", "--regex", regex, "--concurrency", str(concurrency)],
         cwd=workspace,
         env=environment,
@@ -107,5 +107,5 @@ def run(
         check=False,
         timeout=timeout_s,
     )
-    output = done.stdout + done.stderr
-    return {match["name"]: match["result"] for match in RESULT.finditer(done.stdout)}, output
+    output = result.stdout + result.stderr
+    return {match["name"]: match["result"] for match in RESULT.finditer(result.stdout)}, output

@@ -27,7 +27,7 @@ def alone() -> Iterator[None]:
 
 def run(*command: str | Path) -> str:
     """Run a command, assert that it succeeds and return its output."""
-    done = subprocess.run(
+    result = subprocess.run(
         [str(word) for word in command],
         capture_output=True,
         text=True,
@@ -35,8 +35,8 @@ def run(*command: str | Path) -> str:
         timeout=TIMEOUT_S,
         check=False,
     )
-    assert done.returncode == 0, f"{command}: {done.stdout[-2000:]}{done.stderr[-2000:]}"
-    return done.stdout
+    assert result.returncode == 0, f"{command}: {result.stdout[-2000:]}{result.stderr[-2000:]}"
+    return result.stdout
 
 
 def debian(missing: Callable[[], set[str]]) -> None:

@@ -125,10 +125,10 @@ class Machines:
         self.network.stop()
 
 
-def until(holds: Callable[[], Any], what: str, timeout_s: float = 60.0) -> Any:
+def until(condition: Callable[[], Any], what: str, timeout_s: float = 60.0) -> Any:
     """Poll a function until it returns a true value, and return that value."""
     deadline = time.monotonic() + timeout_s
-    while not (value := holds()):
+    while not (value := condition()):
         assert time.monotonic() < deadline, f"{what} takes too long"
         time.sleep(0.2)
     return value

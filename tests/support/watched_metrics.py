@@ -28,19 +28,19 @@ class WatchedMetrics:
     If `failure` is set, the meter daemon raises it. `meanwhile` runs before each response.
     """
 
-    def __init__(self, site: MeterSite) -> None:
+    def __init__(self, harness: MeterSite) -> None:
         self.values: Sequence[float] = ()
         self.failure: RingstackError | None = None
         self.meanwhile: Callable[[], Awaitable[None]] | None = None
         self.asked: list[tuple[str, dict[str, str], Any, str]] = []
-        self._site = site
+        self._site = harness
         self._resources: list[str] = []
         self._ids = [METRIC]
-        site.run(self._rename(site.metric("POST", "/v1/metric", POLICY).body["id"]))
-        self._apps: dict[str, Any] = site.service.apps._apps
+        harness.run(self._rename(harness.metric("POST", "/v1/metric", POLICY).body["id"]))
+        self._apps: dict[str, Any] = harness.service.apps._apps
         self._apps |= dict.fromkeys(("/metric", "/prometheus"), self)
-        self._read = site.points.read
-        site.points.read = self._read_unless_away  # type: ignore[method-assign]
+        self._read = harness.points.read
+        harness.points.read = self._read_unless_away  # type: ignore[method-assign]
 
     async def _rename(self, name: str) -> None:
         async with self._site.database.write() as db:
@@ -70,12 +70,12 @@ class WatchedMetrics:
         if self.meanwhile is not None:
             await self.meanwhile()
         await self._write()
-        again = Request(request.method, request.path, request.query, request.headers)
-        again.context |= request.context
-        again.body.length = len(data)
-        again.body.feed(data)
-        again.body.finish()
-        return await self._site.apps["/" + request.path.split("/")[1]].handle(again)
+        forwarded = Request(request.method, request.path, request.query, request.headers)
+        forwarded.context |= request.context
+        forwarded.body.length = len(data)
+        forwarded.body.feed(data)
+        forwarded.body.finish()
+        return await self._site.apps["/" + request.path.split("/")[1]].handle(forwarded)
 
     async def _write(self) -> None:
         service = self._site.meterd
@@ -92,10 +92,10 @@ class WatchedMetrics:
 
     def close(self) -> None:
         """Restore the harness and delete the added metrics and resources."""
-        site = self._site
-        del site.points.read
-        self._apps |= {prefix: site.apps[prefix] for prefix in ("/metric", "/prometheus")}
+        harness = self._site
+        del harness.points.read
+        self._apps |= {prefix: harness.apps[prefix] for prefix in ("/metric", "/prometheus")}
         for name in self._ids:
-            site.metric("DELETE", f"/v1/metric/{name}", who="admin")
+            harness.metric("DELETE", f"/v1/metric/{name}", who="admin")
         for name in self._resources:
-            site.metric("DELETE", f"/v1/resource/generic/{name}")
+            harness.metric("DELETE", f"/v1/resource/generic/{name}")

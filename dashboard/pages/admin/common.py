@@ -33,13 +33,13 @@ STATES = {
 }
 
 
-async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the operator API at a path below /operate/v1 and return the response body.
 
     Raises:
         RingstackError: The call failed. The message is the service's.
     """
-    return raise_for_status(SERVICE, await visit.call_api(method, TOP + path, body)).body
+    return raise_for_status(SERVICE, await context.call_api(method, TOP + path, body)).body
 
 
 class Outage(NamedTuple):
@@ -58,26 +58,26 @@ def find_outages(devices: Sequence[dict[str, Any]]) -> list[Outage]:
         by_node.setdefault(device["node"], []).append(device)
     outages = []
     for node, node_devices in by_node.items():
-        away = [device for device in node_devices if device["state"] in UNAVAILABLE_STATES]
-        if len(by_node) > 1 and len(away) == len(node_devices):
+        unavailable = [device for device in node_devices if device["state"] in UNAVAILABLE_STATES]
+        if len(by_node) > 1 and len(unavailable) == len(node_devices):
             outages.append(
                 Outage(
                     node, True, len(node_devices), sum(device["missing"] for device in node_devices)
                 )
             )
         else:
-            outages += [Outage(device["name"], False, 1, device["missing"]) for device in away]
+            outages += [Outage(device["name"], False, 1, device["missing"]) for device in unavailable]
     return outages
 
 
 def headline(ring: dict[str, Any]) -> str:
     """Return a one-sentence summary of the ring's replication state."""
     change, missing, total = ring["change"], ring["missing"], f"{ring['partitions']:,}"
-    away = find_outages(ring["devices"])
+    unavailable = find_outages(ring["devices"])
     if ring["out_of_reach"]:
         return f"{ring['out_of_reach']:,} of {total} partitions are unavailable"
     if missing:
-        cause = f": {away[0].name} is offline" if len(away) == 1 else ""
+        cause = f": {unavailable[0].name} is offline" if len(unavailable) == 1 else ""
         return f"{missing:,} of {total} partitions are missing a replica{cause}"
     if change is not None:
         count = change["copies_left"]

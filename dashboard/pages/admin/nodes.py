@@ -14,16 +14,16 @@ HYPERVISORS = "/compute/v2.1/os-hypervisors/detail"
 REQUESTS = 10
 
 
-async def nodes(visit: PageRequest) -> Response:
+async def nodes(context: PageRequest) -> Response:
     """Render the node list, omitting hypervisor data if the compute API fails."""
-    node_report, slow, guests = await asyncio.gather(
-        call_api(visit, "GET", "/nodes"),
-        call_api(visit, "GET", f"/requests?limit={REQUESTS}"),
-        visit.call_api("GET", HYPERVISORS),
+    node_report, slow, hypervisors = await asyncio.gather(
+        call_api(context, "GET", "/nodes"),
+        call_api(context, "GET", f"/requests?limit={REQUESTS}"),
+        context.call_api("GET", HYPERVISORS),
     )
-    hosts: list[dict[str, Any]] = guests.body["hypervisors"] if guests.status == 200 else []
+    hosts: list[dict[str, Any]] = hypervisors.body["hypervisors"] if hypervisors.status == 200 else []
     return await show(
-        visit,
+        context,
         "nodes.html",
         nodes=node_report["nodes"],
         here_node=node_report["node"],

@@ -23,19 +23,19 @@ class Bar(NamedTuple):
     took_us: int | None  # None if the call timed out.
 
 
-async def request(visit: PageRequest) -> Response:
+async def request(context: PageRequest) -> Response:
     """Render the trace of a request ID, which every response and error includes."""
-    name = visit.query.get("id", "").strip()
-    if not name:
+    request_id = context.query.get("id", "").strip()
+    if not request_id:
         return login.redirect(f"{PREFIX}/nodes")
     body, ring = await asyncio.gather(
-        call_api(visit, "GET", f"/requests/{quote(name, safe='')}"), call_api(visit, "GET", "/ring")
+        call_api(context, "GET", f"/requests/{quote(request_id, safe='')}"), call_api(context, "GET", "/ring")
     )
     disks = {device["id"]: device["name"] for device in ring["ring"]["devices"]}
     trace = body["request"]
     bars = waterfall(trace, disks)
     longest = max(bars, key=lambda bar: bar.length, default=None)
-    return await show(visit, "request.html", request=trace, bars=bars, longest=longest)
+    return await show(context, "request.html", request=trace, bars=bars, longest=longest)
 
 
 def waterfall(request: dict[str, Any], disks: dict[int, str]) -> list[Bar]:

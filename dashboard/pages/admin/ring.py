@@ -24,20 +24,20 @@ RING_ACTIONS: dict[str, tuple[str, str, Any]] = {
 }
 
 
-async def ring(visit: PageRequest) -> Response:
+async def ring(context: PageRequest) -> Response:
     """Render the ring's current state. The page refreshes while replicas move."""
-    ring_state = (await call_api(visit, "GET", f"/ring?slices={SLICES}"))["ring"]
-    places, devices = (
+    ring_state = (await call_api(context, "GET", f"/ring?slices={SLICES}"))["ring"]
+    placement, devices = (
         ring_state["places"],
         {device["id"]: device for device in ring_state["devices"]},
     )
-    names = ring_chart.circle_names(places["copies"], devices)
+    names = ring_chart.circle_names(placement["copies"], devices)
     return await show(
-        visit,
+        context,
         "ring.html",
         ring=ring_state,
         headline=headline(ring_state),
-        drawing=ring_chart.ring(places),
+        drawing=ring_chart.ring(placement),
         circles_named=names,
         zones=grouped(ring_state["devices"]),
         states=STATES,
@@ -58,14 +58,14 @@ def grouped(devices: list[dict[str, Any]]) -> list[tuple[int, str, list[dict[str
     ]
 
 
-async def change(visit: PageRequest, message: str = "") -> Response:
+async def change(context: PageRequest, message: str = "") -> Response:
     """Render the staged changes, their rebalance plan and forms to stage more."""
     body, planned = await asyncio.gather(
-        call_api(visit, "GET", "/ring"), call_api(visit, "GET", "/ring/plan")
+        call_api(context, "GET", "/ring"), call_api(context, "GET", "/ring/plan")
     )
     devices, desired_devices = body["ring"]["devices"], planned["wanted"]
     return await show(
-        visit,
+        context,
         "change-ring.html",
         400 if message else 200,
         ring=body["ring"],
@@ -74,46 +74,46 @@ async def change(visit: PageRequest, message: str = "") -> Response:
         states={device["id"]: device["state"] for device in devices},
         names={device["id"]: device["name"] for device in (*devices, *desired_devices)},
         nodes=sorted({device["node"] for device in devices}),
-        form={name: visit.field(name) for name in ("directory", "node", "zone", "weight")},
+        form={name: context.field(name) for name in ("directory", "node", "zone", "weight")},
         message=message,
     )
 
 
-async def _staged(visit: PageRequest, method: str, path: str, body: Any = None) -> Response:
+async def _staged(context: PageRequest, method: str, path: str, body: Any = None) -> Response:
     """Stage a change and redirect to the plan, or show the error next to the form."""
     try:
-        await call_api(visit, method, path, body)
+        await call_api(context, method, path, body)
     except RingstackError as error:
         if error.code == "LogIn":
             raise
-        return await change(visit, error.message)
+        return await change(context, error.message)
     return login.redirect(f"{PREFIX}/ring/change")
 
 
-async def add_device(visit: PageRequest) -> Response:
+async def add_device(context: PageRequest) -> Response:
     """Stage the addition of a device."""
-    device: dict[str, Any] = {"path": visit.field("directory")}
-    if visit.field("node"):
-        device["node"] = visit.field("node")
-    if is_number(visit.field("zone")):
-        device["zone"] = int(visit.field("zone"))
-    device["weight"] = _number(visit.field("weight") or "100")
-    return await _staged(visit, "POST", "/ring/devices", {"device": device})
+    device: dict[str, Any] = {"path": context.field("directory")}
+    if context.field("node"):
+        device["node"] = context.field("node")
+    if is_number(context.field("zone")):
+        device["zone"] = int(context.field("zone"))
+    device["weight"] = _number(context.field("weight") or "100")
+    return await _staged(context, "POST", "/ring/devices", {"device": device})
 
 
-async def change_device(visit: PageRequest) -> Response:
+async def change_device(context: PageRequest) -> Response:
     """Stage a weight change, removal or replacement of a device."""
     path, action = (
-        f"/ring/devices/{quote(visit.path_params['device'], safe='')}",
-        visit.path_params["action"],
+        f"/ring/devices/{quote(context.path_params['device'], safe='')}",
+        context.path_params["action"],
     )
     if action == "weigh":
-        body = {"device": {"weight": _number(visit.field("weight"))}}
-        return await _staged(visit, "PATCH", path, body)
+        body = {"device": {"weight": _number(context.field("weight"))}}
+        return await _staged(context, "PATCH", path, body)
     if action == "remove":
-        return await _staged(visit, "DELETE", path)
+        return await _staged(context, "DELETE", path)
     if action == "replace":
-        return await _staged(visit, "POST", f"{path}/replace", {})
+        return await _staged(context, "POST", f"{path}/replace", {})
     raise Refused("BadAction", "Unknown action.")
 
 
@@ -125,18 +125,18 @@ def _number(text: str) -> float | str:
         return text
 
 
-async def ring_action(visit: PageRequest) -> Response:
+async def ring_action(context: PageRequest) -> Response:
     """Apply or discard the staged changes, or pause, resume or revert a rebalance."""
-    action = visit.path_params["action"]
+    action = context.path_params["action"]
     if action == "apply":
         try:
-            await call_api(visit, "POST", "/ring/apply", {"staged": visit.form.get("staged", [])})
+            await call_api(context, "POST", "/ring/apply", {"staged": context.form.get("staged", [])})
         except RingstackError as error:
             if error.code == "LogIn":
                 raise
-            return await change(visit, error.message)
+            return await change(context, error.message)
         return login.redirect(f"{PREFIX}/ring")
     if action not in RING_ACTIONS:
         raise Refused("BadAction", "Unknown action.")
-    await call_api(visit, *RING_ACTIONS[action])
+    await call_api(context, *RING_ACTIONS[action])
     return login.redirect(f"{PREFIX}/ring" if action != "forget" else f"{PREFIX}/ring/change")

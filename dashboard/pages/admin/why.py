@@ -14,22 +14,22 @@ from dashboard.request_context import PageRequest
 SEVERITIES = {"good": "", "older": "warn", "absent": "bad", "bad": "bad", "silent": "bad"}
 
 
-async def explain_placement(visit: PageRequest) -> Response:
+async def explain_placement(context: PageRequest) -> Response:
     """Explain the placement of the object or server named in the query string.
 
     `object` is BUCKET/NAME in the user's project and `server` is an ID. With neither, only the form
     is shown.
     """
-    object_path, server = visit.query.get("object", ""), visit.query.get("server", "")
+    object_path, server = context.query.get("object", ""), context.query.get("server", "")
     bucket, _, name = object_path.partition("/")
     explanation: dict[str, Any] = {}
     message = ""
     try:
         if server:
-            explanation = await call_api(visit, "GET", f"/why/server/{quote(server, safe='')}")
+            explanation = await call_api(context, "GET", f"/why/server/{quote(server, safe='')}")
         elif name:
             query = urlencode({"container": bucket, "name": name})
-            explanation = await call_api(visit, "GET", f"/why/object?{query}")
+            explanation = await call_api(context, "GET", f"/why/object?{query}")
         elif object_path:
             message = "Enter the object as BUCKET/NAME."
     except RingstackError as error:
@@ -37,7 +37,7 @@ async def explain_placement(visit: PageRequest) -> Response:
             raise
         message = error.message
     return await show(
-        visit,
+        context,
         "why.html",
         400 if message else 200,
         message=message,

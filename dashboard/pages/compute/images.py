@@ -53,15 +53,15 @@ def infer_name_and_format(url: str) -> tuple[str, str]:
     """Infer an image name and disk format from a URL. The format is "" if unknown."""
     path = url.partition("://")[2].partition("?")[0].partition("#")[0].partition("/")[2]
     file = unquote(path).rstrip("/").rpartition("/")[2]
-    name, _, ending = file.rpartition(".")
-    kind = FORMAT_BY_EXTENSION.get(ending.lower(), "")
-    return (name if kind else file), kind
+    name, _, extension = file.rpartition(".")
+    disk_format = FORMAT_BY_EXTENSION.get(extension.lower(), "")
+    return (name if disk_format else file), disk_format
 
 
-async def _call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def _call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
     headers = PATCH if method == "PATCH" else None
     return raise_for_status(
-        SERVICE, await visit.call_api(method, TOP + path, body, headers=headers)
+        SERVICE, await context.call_api(method, TOP + path, body, headers=headers)
     ).body
 
 
@@ -70,91 +70,91 @@ def image_url(image_id: str) -> str:
     return f"{PREFIX}/image/{quote(image_id, safe='')}"
 
 
-async def images(visit: PageRequest) -> Response:
+async def images(context: PageRequest) -> Response:
     """Render the project's images, 100 per page, and pending sharing offers.
 
     The API returns all projects' images to administrators, so for them the page requests only their
     project's images and public ones.
     """
-    project_id, is_admin = visit.session.project_id, visit.session.is_admin
-    params = {"limit": str(ROWS_MAX), "sort": "name:asc", "marker": visit.query.get("after", "")}
+    project_id, is_admin = context.session.project_id, context.session.is_admin
+    params = {"limit": str(ROWS_MAX), "sort": "name:asc", "marker": context.query.get("after", "")}
     params["owner"] = project_id if is_admin else ""
     query = urlencode({name: value for name, value in params.items() if value})
-    others = "visibility=public" if is_admin else "visibility=shared&member_status=pending"
-    listing, more = await asyncio.gather(
-        _call_api(visit, "GET", f"?{query}"), _call_api(visit, "GET", f"?{others}&limit={ROWS_MAX}")
+    extra_query = "visibility=public" if is_admin else "visibility=shared&member_status=pending"
+    listing, extra_listing = await asyncio.gather(
+        _call_api(context, "GET", f"?{query}"), _call_api(context, "GET", f"?{extra_query}&limit={ROWS_MAX}")
     )
-    strange = [image_info for image_info in more["images"] if image_info["owner"] != project_id]
-    listed = listing["images"] + (strange if is_admin and not params["marker"] else [])
+    foreign_images = [image_info for image_info in extra_listing["images"] if image_info["owner"] != project_id]
+    listed = listing["images"] + (foreign_images if is_admin and not params["marker"] else [])
     rows = [(image_info, state_of(image_info)) for image_info in listed]
     return await show(
-        visit,
+        context,
         "images.html",
         rows=rows,
         more=listing["images"][-1]["id"] if "next" in listing else "",
-        offered=[] if is_admin else strange,
+        offered=[] if is_admin else foreign_images,
         is_changing=any(state.is_transient for _, state in rows),
     )
 
 
-async def new_image(visit: PageRequest, message: str = "") -> Response:
+async def new_image(context: PageRequest, message: str = "") -> Response:
     """Render the forms that create an image from a URL or a file."""
-    form = {name: visit.field(name) for name in ("name", "url", "format")}
+    form = {name: context.field(name) for name in ("name", "url", "format")}
     status = 400 if message else 200
-    return await show(visit, "new-image.html", status, message=message, formats=FORMATS, form=form)
+    return await show(context, "new-image.html", status, message=message, formats=FORMATS, form=form)
 
 
-async def create_image(visit: PageRequest) -> Response:
+async def create_image(context: PageRequest) -> Response:
     """Create an image and import its data from a URL, if one is given.
 
     Otherwise the browser uploads the data next, through `upload_file`.
     """
-    url = visit.field("url").strip()
-    name, kind = infer_name_and_format(url)
-    kind = visit.field("format") or kind
+    url = context.field("url").strip()
+    name, disk_format = infer_name_and_format(url)
+    disk_format = context.field("format") or disk_format
     image_id = ""
     try:
-        if kind not in FORMATS:
+        if disk_format not in FORMATS:
             raise Refused("NoFormat", "Could not detect the format from the URL. Select a format.")
         body = {
-            "name": visit.field("name") or name,
-            "disk_format": kind,
+            "name": context.field("name") or name,
+            "disk_format": disk_format,
             "container_format": "bare",
         }
-        image_id = (await _call_api(visit, "POST", "", body))["id"]
+        image_id = (await _call_api(context, "POST", "", body))["id"]
         if url:
             method = {"name": "web-download", "uri": url}
-            await _call_api(visit, "POST", f"/{image_id}/import", {"method": method})
+            await _call_api(context, "POST", f"/{image_id}/import", {"method": method})
     except RingstackError as error:
         if error.code == "LogIn":
             raise
         if image_id:
-            await visit.call_api("DELETE", f"{TOP}/{image_id}")
-        return await new_image(visit, error.message)
+            await context.call_api("DELETE", f"{TOP}/{image_id}")
+        return await new_image(context, error.message)
     return login.redirect(image_url(image_id))
 
 
-async def upload_file(visit: PageRequest) -> Response:
+async def upload_file(context: PageRequest) -> Response:
     """Stream image data from the browser's upload script to the image service."""
-    path = f"{TOP}/{quote(visit.path_params['image'], safe='')}/file"
-    reply = await visit.call_api("PUT", path, visit.request.body, headers=OCTETS)
+    path = f"{TOP}/{quote(context.path_params['image'], safe='')}/file"
+    reply = await context.call_api("PUT", path, context.request.body, headers=OCTETS)
     message = "" if reply.status < 300 else reason_of(reply.body)
     return Response(reply.status, [("Content-Type", "text/plain; charset=utf-8")], message.encode())
 
 
-async def image(visit: PageRequest, message: str = "") -> Response:
+async def image(context: PageRequest, message: str = "") -> Response:
     """Render an image's import progress, or its dependents and members once it is ready."""
-    image_id = quote(visit.path_params["image"], safe="")
-    image_info = await _call_api(visit, "GET", f"/{image_id}")
+    image_id = quote(context.path_params["image"], safe="")
+    image_info = await _call_api(context, "GET", f"/{image_id}")
     state, tasks, members, users = state_of(image_info), [], [], {}
     if image_info["status"] in {"active", "deactivated"}:
-        members, users = await asyncio.gather(_members(visit, image_info), _users(visit, image_id))
+        members, users = await asyncio.gather(_members(context, image_info), _users(context, image_id))
     else:
-        tasks = (await _call_api(visit, "GET", f"/{image_id}/tasks"))["tasks"]
+        tasks = (await _call_api(context, "GET", f"/{image_id}/tasks"))["tasks"]
     task_message = tasks[0]["message"] if tasks else ""
     copied = COPIED.fullmatch(task_message)
     return await show(
-        visit,
+        context,
         "image.html",
         400 if message else 200,
         image=image_info,
@@ -163,29 +163,29 @@ async def image(visit: PageRequest, message: str = "") -> Response:
         share=100 * int(copied[1]) / max(1, int(copied[2])) if copied else None,
         members=members,
         users=users,
-        is_own=image_info["owner"] == visit.session.project_id,
+        is_own=image_info["owner"] == context.session.project_id,
         place=image_url(image_info["id"]),
         message=message,
     )
 
 
-async def _members(visit: PageRequest, image_info: dict[str, Any]) -> list[dict[str, Any]]:
+async def _members(context: PageRequest, image_info: dict[str, Any]) -> list[dict[str, Any]]:
     if image_info["visibility"] != "shared":
         return []
-    members: list[dict[str, Any]] = (await _call_api(visit, "GET", f"/{image_info['id']}/members"))[
+    members: list[dict[str, Any]] = (await _call_api(context, "GET", f"/{image_info['id']}/members"))[
         "members"
     ]
     return members
 
 
-async def _users(visit: PageRequest, image_id: str) -> dict[str, list[dict[str, Any]]]:
+async def _users(context: PageRequest, image_id: str) -> dict[str, list[dict[str, Any]]]:
     """Return the project's servers and volumes that were created from an image."""
-    holding = urlencode({"glance_metadata": str({"image_id": image_id}), "limit": ROWS_MAX})
+    volume_query = urlencode({"glance_metadata": str({"image_id": image_id}), "limit": ROWS_MAX})
     servers, volumes = await asyncio.gather(
-        visit.call_api(
+        context.call_api(
             "GET", f"{COMPUTE}/servers?image={image_id}&limit={ROWS_MAX}", headers=COMPUTE_VERSION
         ),
-        visit.call_api("GET", f"/volume/v3/{visit.session.project_id}/volumes?{holding}"),
+        context.call_api("GET", f"/volume/v3/{context.session.project_id}/volumes?{volume_query}"),
     )
     return {
         "server": raise_for_status(COMPUTE_SERVICE, servers).body["servers"],
@@ -193,27 +193,27 @@ async def _users(visit: PageRequest, image_id: str) -> dict[str, list[dict[str, 
     }
 
 
-async def act(visit: PageRequest) -> Response:
+async def act(context: PageRequest) -> Response:
     """Share or unshare an image, change its visibility, or accept a sharing offer."""
-    action, image_id = visit.path_params["action"], quote(visit.path_params["image"], safe="")
+    action, image_id = context.path_params["action"], quote(context.path_params["image"], safe="")
     try:
         if action == "share":
-            member = await _project(visit, visit.field("project").strip())
-            await _call_api(visit, "POST", f"/{image_id}/members", {"member": member})
+            member = await _project(context, context.field("project").strip())
+            await _call_api(context, "POST", f"/{image_id}/members", {"member": member})
         elif action == "unshare":
-            members = visit.form.get("member", [])
+            members = context.form.get("member", [])
             await delete_each(
                 members,
                 lambda member_id: _call_api(
-                    visit, "DELETE", f"/{image_id}/members/{quote(member_id, safe='')}"
+                    context, "DELETE", f"/{image_id}/members/{quote(member_id, safe='')}"
                 ),
             )
         elif action == "accept":
-            path = f"/{image_id}/members/{visit.session.project_id}"
-            await _call_api(visit, "PUT", path, {"status": "accepted"})
+            path = f"/{image_id}/members/{context.session.project_id}"
+            await _call_api(context, "PUT", path, {"status": "accepted"})
         elif action == "open":
-            change = {"op": "replace", "path": "/visibility", "value": visit.field("visibility")}
-            await _call_api(visit, "PATCH", f"/{image_id}", [change])
+            change = {"op": "replace", "path": "/visibility", "value": context.field("visibility")}
+            await _call_api(context, "PATCH", f"/{image_id}", [change])
         else:
             raise NotFound("BadAction", "Unknown action.")
     except NotFound:
@@ -221,39 +221,39 @@ async def act(visit: PageRequest) -> Response:
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await image(visit, error.message)
-    return login.redirect(image_url(visit.path_params["image"]))
+        return await image(context, error.message)
+    return login.redirect(image_url(context.path_params["image"]))
 
 
-async def _project(visit: PageRequest, name_or_id: str) -> str:
+async def _project(context: PageRequest, name_or_id: str) -> str:
     """Resolve a project name or ID to an ID, or raise Refused.
 
     Names of other projects resolve only for users with permission to list projects.
     """
-    user_projects = await login.projects_of(visit, visit.session)
+    user_projects = await login.projects_of(context, context.session)
     matches = [project["id"] for project in user_projects if project["name"] == name_or_id]
     if matches or PROJECT.fullmatch(name_or_id):
         return str(matches[0]) if matches else name_or_id
     try:
-        directory = Directory(visit, visit.session.token)
-        listed = await directory.request("GET", f"/projects?{urlencode({'name': name_or_id})}")
+        identity = Directory(context, context.session.token)
+        listed = await identity.request("GET", f"/projects?{urlencode({'name': name_or_id})}")
         return str(listed["projects"][0]["id"])
     except (Refused, IndexError):
         text = f"Project {name_or_id} was not found among your projects. Enter its ID instead."
         raise Refused("NoProject", text) from None
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Delete images after a confirmation that lists resources created from them."""
-    chosen = visit.form.get("image", [])
-    if not chosen:
+    selected = context.form.get("image", [])
+    if not selected:
         return login.redirect(f"{PREFIX}/images")
-    if visit.field("sure") != "yes":
+    if context.field("sure") != "yes":
         items, dependents = [], {}
-        for image_id in chosen:
-            image_info = await _call_api(visit, "GET", f"/{quote(image_id, safe='')}")
+        for image_id in selected:
+            image_info = await _call_api(context, "GET", f"/{quote(image_id, safe='')}")
             items.append((image_info["id"], image_info["name"] or image_info["id"]))
-            users = await _users(visit, image_info["id"])
+            users = await _users(context, image_info["id"])
             dependents[image_info["id"]] = [
                 f"{kind} {resource['name'] or resource['id']} was created from it and is "
                 "not deleted"
@@ -261,7 +261,7 @@ async def delete(visit: PageRequest) -> Response:
                 for resource in resources
             ]
         return await show(
-            visit,
+            context,
             "confirm-delete.html",
             kind="image",
             items=items,
@@ -269,6 +269,6 @@ async def delete(visit: PageRequest) -> Response:
             dependents=dependents,
         )
     await delete_each(
-        chosen, lambda selected_id: _call_api(visit, "DELETE", f"/{quote(selected_id, safe='')}")
+        selected, lambda selected_id: _call_api(context, "DELETE", f"/{quote(selected_id, safe='')}")
     )
     return login.redirect(f"{PREFIX}/images")

@@ -72,8 +72,8 @@ def addresses_of(server: dict[str, Any]) -> list[tuple[str, str]]:
         for address in ports
     ]
     return [
-        (address, network if is_inside else "floating IP")
-        for is_inside, address, network in sorted(addresses)
+        (address, network if is_fixed else "floating IP")
+        for is_fixed, address, network in sorted(addresses)
     ]
 
 
@@ -87,60 +87,60 @@ class Disk(NamedTuple):
 
 
 def disks_of(
-    server: dict[str, Any], volumes: list[dict[str, Any]], leaving: str = ""
+    server: dict[str, Any], volumes: list[dict[str, Any]], detaching_id: str = ""
 ) -> list[Disk]:
     """Return a server's volumes, taking names and devices from `volumes` if listed."""
     disks_by_id = {}
     for volume in volumes:
-        devices = (at["device"] for at in volume["attachments"] if at["server_id"] == server["id"])
+        devices = (attachment["device"] for attachment in volume["attachments"] if attachment["server_id"] == server["id"])
         change = "attaching" if volume["status"] in {"reserved", "attaching"} else ""
-        change = "detaching" if volume["id"] == leaving else change
+        change = "detaching" if volume["id"] == detaching_id else change
         disks_by_id[volume["id"]] = Disk(
             volume["id"], volume["name"] or volume["id"], next(devices, "") or "", change
         )
-    chosen = [attached["id"] for attached in server["os-extended-volumes:volumes_attached"]]
-    return [disks_by_id.get(volume_id) or Disk(volume_id, volume_id) for volume_id in chosen]
+    attached_ids = [attached["id"] for attached in server["os-extended-volumes:volumes_attached"]]
+    return [disks_by_id.get(volume_id) or Disk(volume_id, volume_id) for volume_id in attached_ids]
 
 
-def detaching(visit: PageRequest, volume_id: str) -> str:
+def detaching(context: PageRequest, volume_id: str) -> str:
     """Return the query string that makes a page wait for a volume to detach.
 
     No API reports a detach that is in progress or that the guest rejects.
     """
-    until_s = visit.site.env.wall_us() // 1_000_000 + DETACH_S
+    until_s = context.site.env.wall_us() // 1_000_000 + DETACH_S
     return urlencode({"leaving": volume_id, "until": until_s})
 
 
-def leaving_of(visit: PageRequest) -> str:
+def leaving_of(context: PageRequest) -> str:
     """Return the ID of the volume that the page waits for, or ""; see `detaching`."""
-    until_s = visit.query.get("until", "")
-    waits = is_number(until_s) and visit.site.env.wall_us() < int(until_s) * 1_000_000
-    return visit.query.get("leaving", "") if waits else ""
+    until_s = context.query.get("until", "")
+    is_waiting = is_number(until_s) and context.site.env.wall_us() < int(until_s) * 1_000_000
+    return context.query.get("leaving", "") if is_waiting else ""
 
 
-async def _call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def _call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
     return raise_for_status(
-        SERVICE, await visit.call_api(method, TOP + path, body, headers=VERSION)
+        SERVICE, await context.call_api(method, TOP + path, body, headers=VERSION)
     ).body
 
 
-async def first_port(visit: PageRequest, server_id: str) -> str:
+async def first_port(context: PageRequest, server_id: str) -> str:
     """Return the ID of a server's first port, or raise Refused if it has none.
 
     The compute API is queried because a port's own device fields are set by the port's creator.
     """
     path = f"/servers/{quote(server_id, safe='')}/os-interface"
-    ports = (await _call_api(visit, "GET", path))["interfaceAttachments"]
+    ports = (await _call_api(context, "GET", path))["interfaceAttachments"]
     if not ports:
         raise Refused("NoPort", "The server has no network yet: try again in a moment.")
     return str(ports[0]["port_id"])
 
 
-async def server_names(visit: PageRequest) -> dict[str, str]:
+async def server_names(context: PageRequest) -> dict[str, str]:
     """Return the names of up to 1,000 of the project's servers, by ID."""
-    if not visit.session.offers("servers"):
+    if not context.session.offers("servers"):
         return {}
-    body = await _call_api(visit, "GET", "/servers?limit=1000")
+    body = await _call_api(context, "GET", "/servers?limit=1000")
     return {server_info["id"]: server_info["name"] for server_info in body["servers"]}
 
 
@@ -149,23 +149,23 @@ def server_url(server_id: str) -> str:
     return f"{PREFIX}/server/{quote(server_id, safe='')}"
 
 
-async def _is_hostless(visit: PageRequest) -> bool:
+async def _is_hostless(context: PageRequest) -> bool:
     """Return True if no compute host is available.
 
     If the query fails, return False so that the user can still try.
     """
-    reply = await visit.call_api("GET", f"{TOP}/os-availability-zone", headers=VERSION)
+    reply = await context.call_api("GET", f"{TOP}/os-availability-zone", headers=VERSION)
     return reply.status == 200 and not any(
         zone["zoneState"]["available"] for zone in reply.body["availabilityZoneInfo"]
     )
 
 
-async def servers(visit: PageRequest) -> Response:
+async def servers(context: PageRequest) -> Response:
     """Render the project's servers, 100 per page."""
-    after = visit.query.get("after", "")
+    after = context.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
     listing, hostless = await asyncio.gather(
-        _call_api(visit, "GET", f"/servers/detail?limit={ROWS_MAX}{marker}"), _is_hostless(visit)
+        _call_api(context, "GET", f"/servers/detail?limit={ROWS_MAX}{marker}"), _is_hostless(context)
     )
     rows = [
         (server_info, state_of(server_info), addresses_of(server_info)[:1])
@@ -174,27 +174,27 @@ async def servers(visit: PageRequest) -> Response:
     more = rows[-1][0]["id"] if "servers_links" in listing else ""
     is_changing = any(state.is_transient for _, state, _ in rows)
     return await show(
-        visit, "servers.html", rows=rows, more=more, is_changing=is_changing, hostless=hostless
+        context, "servers.html", rows=rows, more=more, is_changing=is_changing, hostless=hostless
     )
 
 
-async def new_server(visit: PageRequest, message: str = "") -> Response:
+async def new_server(context: PageRequest, message: str = "") -> Response:
     """Render the server creation form, or a notice if no host is available."""
-    if await _is_hostless(visit):
+    if await _is_hostless(context):
         return await show(
-            visit, "new-server.html", 400 if message else 200, message=message, hostless=True
+            context, "new-server.html", 400 if message else 200, message=message, hostless=True
         )
     flavors, keys, networks, images = await asyncio.gather(
-        _call_api(visit, "GET", "/flavors/detail"),
-        _call_api(visit, "GET", "/os-keypairs"),
-        visit.call_api("GET", "/network/v2.0/networks"),
-        _images(visit),
+        _call_api(context, "GET", "/flavors/detail"),
+        _call_api(context, "GET", "/os-keypairs"),
+        context.call_api("GET", "/network/v2.0/networks"),
+        _images(context),
     )
     usable_networks = list_usable_networks(
-        visit, raise_for_status(NETWORK, networks).body["networks"]
+        context, raise_for_status(NETWORK, networks).body["networks"]
     )
     return await show(
-        visit,
+        context,
         "new-server.html",
         400 if message else 200,
         message=message,
@@ -206,18 +206,18 @@ async def new_server(visit: PageRequest, message: str = "") -> Response:
         outside=[network for network in usable_networks if network["router:external"]],
         images=images,
         new_key=NEW_KEY,
-        form={name: visit.field(name) or visit.query.get(name, "") for name in FIELDS},
+        form={name: context.field(name) or context.query.get(name, "") for name in FIELDS},
     )
 
 
 def list_usable_networks(
-    visit: PageRequest, networks: list[dict[str, Any]]
+    context: PageRequest, networks: list[dict[str, Any]]
 ) -> list[dict[str, Any]]:
     """Return the project's own, shared and external networks.
 
     The API returns all projects' networks to administrators, and their names can be misleading.
     """
-    project_id = visit.session.project_id
+    project_id = context.session.project_id
     return [
         network
         for network in networks
@@ -225,127 +225,127 @@ def list_usable_networks(
     ]
 
 
-async def _images(visit: PageRequest) -> list[dict[str, Any]]:
+async def _images(context: PageRequest) -> list[dict[str, Any]]:
     """Return the images to offer: the project's own, then public, then shared ones.
 
     The API returns all projects' images to administrators, and their names can be misleading.
     """
 
     async def listed(query: str) -> list[dict[str, Any]]:
-        reply = await visit.call_api(
+        reply = await context.call_api(
             "GET", f"/image/v2/images?status=active&limit={IMAGES_MAX}&{query}"
         )
         return list(raise_for_status(IMAGE, reply).body["images"])
 
     active_images = await listed("sort=name:asc")
-    if not visit.session.is_admin:  # The API already filters the list for other users.
+    if not context.session.is_admin:  # The API already filters the list for other users.
         return active_images
-    kinds = [
-        ("owner", visit.session.project_id),
+    filters = [
+        ("owner", context.session.project_id),
         ("visibility", "public"),
         ("visibility", "shared"),
     ]
     if len(active_images) < IMAGES_MAX:
         parts = [
-            [image for image in active_images if image[name] == value] for name, value in kinds
+            [image for image in active_images if image[name] == value] for name, value in filters
         ]
     else:  # Other projects' images may have filled the single listing.
-        parts = await asyncio.gather(*(listed(f"{name}={value}") for name, value in kinds))
+        parts = await asyncio.gather(*(listed(f"{name}={value}") for name, value in filters))
     return list({image["id"]: image for part in parts for image in part}.values())
 
 
-async def create_server(visit: PageRequest) -> Response:
+async def create_server(context: PageRequest) -> Response:
     """Create a server, optionally with a new key pair and a floating IP.
 
     A rejection is shown next to the form. The private key of a generated pair is shown once.
     """
     server_spec: dict[str, Any] = {
-        "name": visit.field("name"),
-        "flavorRef": visit.field("flavor"),
-        "imageRef": visit.field("image"),
-        "networks": [{"uuid": visit.field("network")}],
+        "name": context.field("name"),
+        "flavorRef": context.field("flavor"),
+        "imageRef": context.field("image"),
+        "networks": [{"uuid": context.field("network")}],
     }
-    public_key = visit.field("public_key").strip()
-    own_pair = private_key = ""
+    public_key = context.field("public_key").strip()
+    created_key_name = private_key = ""
     try:
-        if public_key and visit.field("key") not in {"", NEW_KEY}:
+        if public_key and context.field("key") not in {"", NEW_KEY}:
             text = "A server has one key. Clear the public key, or choose “a new key pair”."
             raise Refused("TwoKeys", text)
-        if public_key or visit.field("key") == NEW_KEY:
-            pair = {"name": visit.field("name"), "type": "ssh"}
+        if public_key or context.field("key") == NEW_KEY:
+            pair = {"name": context.field("name"), "type": "ssh"}
             pair |= {"public_key": public_key} if public_key else {}
-            keypair_body = await _call_api(visit, "POST", "/os-keypairs", {"keypair": pair})
+            keypair_body = await _call_api(context, "POST", "/os-keypairs", {"keypair": pair})
             private_key = keypair_body["keypair"].get("private_key", "")
-            own_pair = server_spec["key_name"] = pair["name"]
-        elif visit.field("key"):
-            server_spec["key_name"] = visit.field("key")
-        created = await _call_api(visit, "POST", "/servers", {"server": server_spec})
+            created_key_name = server_spec["key_name"] = pair["name"]
+        elif context.field("key"):
+            server_spec["key_name"] = context.field("key")
+        created = await _call_api(context, "POST", "/servers", {"server": server_spec})
     except Refused as error:
         if error.code == "LogIn":
             raise
-        if own_pair:  # Delete the new key pair, or a retry would conflict with it.
-            await _call_api(visit, "DELETE", f"/os-keypairs/{quote(own_pair, safe='')}")
-        return await new_server(visit, error.message)
+        if created_key_name:  # Delete the new key pair, or a retry would conflict with it.
+            await _call_api(context, "DELETE", f"/os-keypairs/{quote(created_key_name, safe='')}")
+        return await new_server(context, error.message)
     server_id = created["server"]["id"]
-    if visit.field("outside"):
-        await _associate_floating_ip(visit, server_id, visit.field("outside"))
+    if context.field("outside"):
+        await _associate_floating_ip(context, server_id, context.field("outside"))
     if private_key:
-        visit.path_params = {"server": server_id}
-        return await server(visit, private_key)
+        context.path_params = {"server": server_id}
+        return await server(context, private_key)
     return login.redirect(server_url(server_id))
 
 
-async def _associate_floating_ip(visit: PageRequest, server_id: str, network_id: str) -> None:
+async def _associate_floating_ip(context: PageRequest, server_id: str, network_id: str) -> None:
     """Associate a new floating IP with a server's first port."""
-    floating_ip = {"floating_network_id": network_id, "port_id": await first_port(visit, server_id)}
+    floating_ip = {"floating_network_id": network_id, "port_id": await first_port(context, server_id)}
     raise_for_status(
         NETWORK,
-        await visit.call_api("POST", "/network/v2.0/floatingips", {"floatingip": floating_ip}),
+        await context.call_api("POST", "/network/v2.0/floatingips", {"floatingip": floating_ip}),
     )
 
 
-async def _console_log_tail(visit: PageRequest, server_id: str) -> str:
+async def _console_log_tail(context: PageRequest, server_id: str) -> str:
     """Return the end of a server's console log, or the error message on failure."""
     body = {"os-getConsoleOutput": {"length": LINES}}
     try:
-        log = (await _call_api(visit, "POST", f"/servers/{server_id}/action", body))["output"]
+        log = (await _call_api(context, "POST", f"/servers/{server_id}/action", body))["output"]
     except RingstackError as error:
         log = error.message
     return CONTROLS.sub("", log[-LOG_CHARS:])
 
 
-async def server(visit: PageRequest, private_key: str = "") -> Response:
+async def server(context: PageRequest, private_key: str = "") -> Response:
     """Render a server's page. The console log appears only if ACTIVE or SHUTOFF."""
-    server_id = quote(visit.path_params["server"], safe="")
-    server_info = (await _call_api(visit, "GET", f"/servers/{server_id}"))["server"]
+    server_id = quote(context.path_params["server"], safe="")
+    server_info = (await _call_api(context, "GET", f"/servers/{server_id}"))["server"]
     log = (
-        await _console_log_tail(visit, server_id)
+        await _console_log_tail(context, server_id)
         if server_info["status"] in {"ACTIVE", "SHUTOFF"}
         else ""
     )
-    path = f"/volume/v3/{visit.session.project_id}/volumes/detail?limit={ROWS_MAX}"
+    path = f"/volume/v3/{context.session.project_id}/volumes/detail?limit={ROWS_MAX}"
     volumes: list[dict[str, Any]] = []
-    if visit.session.offers("volumes"):
-        volumes = raise_for_status(VOLUMES, await visit.call_api("GET", path)).body["volumes"]
+    if context.session.offers("volumes"):
+        volumes = raise_for_status(VOLUMES, await context.call_api("GET", path)).body["volumes"]
     ports = [
         address
         for network_addresses in server_info["addresses"].values()
         for address in network_addresses
     ]
-    is_open = any(address["OS-EXT-IPS:type"] == "floating" for address in ports)
-    outside: list[dict[str, Any]] = []
-    if ports and not is_open and visit.session.offers("networks"):
-        reply = await visit.call_api("GET", "/network/v2.0/networks?router:external=true")
-        outside = raise_for_status(NETWORK, reply).body["networks"]
+    has_floating_ip = any(address["OS-EXT-IPS:type"] == "floating" for address in ports)
+    external_networks: list[dict[str, Any]] = []
+    if ports and not has_floating_ip and context.session.offers("networks"):
+        reply = await context.call_api("GET", "/network/v2.0/networks?router:external=true")
+        external_networks = raise_for_status(NETWORK, reply).body["networks"]
     return await show(
-        visit,
+        context,
         "server.html",
         server=server_info,
         state=state_of(server_info),
         addresses=addresses_of(server_info),
-        outside=outside,
-        ssh_address=addresses_of(server_info)[0][0] if is_open else "",
-        disks=disks_of(server_info, volumes, leaving_of(visit)),
+        outside=external_networks,
+        ssh_address=addresses_of(server_info)[0][0] if has_floating_ip else "",
+        disks=disks_of(server_info, volumes, leaving_of(context)),
         free=[volume for volume in volumes if volume["status"] == "available"],
         log=log,
         private_key=private_key,
@@ -353,74 +353,74 @@ async def server(visit: PageRequest, private_key: str = "") -> Response:
     )
 
 
-async def act(visit: PageRequest) -> Response:
+async def act(context: PageRequest) -> Response:
     """Start, stop, reboot or snapshot a server, or attach a volume or floating IP."""
-    server_id, action = visit.path_params["server"], visit.path_params["action"]
+    server_id, action = context.path_params["server"], context.path_params["action"]
     if action == "image":
-        image_request = {"createImage": {"name": visit.field("name")}}
+        image_request = {"createImage": {"name": context.field("name")}}
         created = await _call_api(
-            visit, "POST", f"/servers/{quote(server_id, safe='')}/action", image_request
+            context, "POST", f"/servers/{quote(server_id, safe='')}/action", image_request
         )
         return login.redirect(f"{PREFIX}/image/{created['image_id']}")
     if action == "open":
-        await _associate_floating_ip(visit, server_id, visit.field("network"))
+        await _associate_floating_ip(context, server_id, context.field("network"))
     elif action == "attach":
         path = f"/servers/{quote(server_id, safe='')}/os-volume_attachments"
-        body = {"volumeAttachment": {"volumeId": visit.field("volume")}}
-        await _call_api(visit, "POST", path, body)
+        body = {"volumeAttachment": {"volumeId": context.field("volume")}}
+        await _call_api(context, "POST", path, body)
     elif action in ACTIONS:
         await _call_api(
-            visit, "POST", f"/servers/{quote(server_id, safe='')}/action", ACTIONS[action]
+            context, "POST", f"/servers/{quote(server_id, safe='')}/action", ACTIONS[action]
         )
     else:
         raise Refused("BadAction", "Unknown action.")
     return login.redirect(server_url(server_id))
 
 
-async def _console_url(visit: PageRequest, protocol: str, kind: str) -> str:
+async def _console_url(context: PageRequest, protocol: str, kind: str) -> str:
     body = {"remote_console": {"protocol": protocol, "type": kind}}
-    path = f"/servers/{quote(visit.path_params['server'], safe='')}/remote-consoles"
-    return str((await _call_api(visit, "POST", path, body))["remote_console"]["url"])
+    path = f"/servers/{quote(context.path_params['server'], safe='')}/remote-consoles"
+    return str((await _call_api(context, "POST", path, body))["remote_console"]["url"])
 
 
-async def vnc_console(visit: PageRequest) -> Response:
+async def vnc_console(context: PageRequest) -> Response:
     """Redirect to the server's VNC console."""
-    return login.redirect(await _console_url(visit, "vnc", "novnc"))
+    return login.redirect(await _console_url(context, "vnc", "novnc"))
 
 
-async def serial(visit: PageRequest) -> Response:
+async def serial(context: PageRequest) -> Response:
     """Render a serial console that starts with the end of the console log."""
-    server_id = quote(visit.path_params["server"], safe="")
-    server_info = (await _call_api(visit, "GET", f"/servers/{server_id}"))["server"]
-    line = log = ""
+    server_id = quote(context.path_params["server"], safe="")
+    server_info = (await _call_api(context, "GET", f"/servers/{server_id}"))["server"]
+    console_url = log = ""
     if server_info["status"] == "ACTIVE":
-        line, log = await asyncio.gather(
-            _console_url(visit, "serial", "serial"), _console_log_tail(visit, server_id)
+        console_url, log = await asyncio.gather(
+            _console_url(context, "serial", "serial"), _console_log_tail(context, server_id)
         )
-    page_context = {
+    template_vars = {
         "server": server_info,
         "state": state_of(server_info),
         "place": server_url(server_info["id"]),
     }
-    return await show(visit, "serial.html", line=line, log=log, **page_context)
+    return await show(context, "serial.html", line=console_url, log=log, **template_vars)
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Delete the selected servers after a confirmation that names them."""
-    chosen = visit.form.get("server", [])
-    if not chosen:
+    selected = context.form.get("server", [])
+    if not selected:
         return login.redirect(f"{PREFIX}/servers")
-    if visit.field("sure") != "yes":
+    if context.field("sure") != "yes":
         bodies = [
-            await _call_api(visit, "GET", f"/servers/{quote(server_id, safe='')}")
-            for server_id in chosen
+            await _call_api(context, "GET", f"/servers/{quote(server_id, safe='')}")
+            for server_id in selected
         ]
         items = [(body["server"]["id"], body["server"]["name"]) for body in bodies]
         return await show(
-            visit, "confirm-delete.html", kind="server", items=items, plural="servers"
+            context, "confirm-delete.html", kind="server", items=items, plural="servers"
         )
     await delete_each(
-        chosen,
-        lambda server_id: _call_api(visit, "DELETE", f"/servers/{quote(server_id, safe='')}"),
+        selected,
+        lambda server_id: _call_api(context, "DELETE", f"/servers/{quote(server_id, safe='')}"),
     )
     return login.redirect(f"{PREFIX}/servers")

@@ -30,10 +30,10 @@ outputs:
 CHANGE_TYPES = ("replaced", "updated", "added", "deleted", "unchanged")
 
 
-async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the Orchestration API and return the body, or raise RingstackError."""
-    target = f"/orchestration/v1/{visit.session.project_id}{path}"
-    return raise_for_status(SERVICE, await visit.call_api(method, target, body)).body
+    target = f"/orchestration/v1/{context.session.project_id}{path}"
+    return raise_for_status(SERVICE, await context.call_api(method, target, body)).body
 
 
 def _path(name: str) -> str:
@@ -56,13 +56,13 @@ def parse_parameters(text: str) -> dict[str, str]:
     return parameters
 
 
-async def stacks(visit: PageRequest) -> Response:
+async def stacks(context: PageRequest) -> Response:
     """Render the project's stacks, 100 per page."""
-    after = visit.query.get("after", "")
+    after = context.query.get("after", "")
     query = urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
-    rows = (await call_api(visit, "GET", f"/stacks?{query}"))["stacks"]
+    rows = (await call_api(context, "GET", f"/stacks?{query}"))["stacks"]
     return await show(
-        visit,
+        context,
         "stacks.html",
         rows=rows,
         more=rows[-1]["id"] if len(rows) == ROWS_MAX else "",
@@ -70,44 +70,44 @@ async def stacks(visit: PageRequest) -> Response:
     )
 
 
-async def new_stack(visit: PageRequest, message: str = "") -> Response:
+async def new_stack(context: PageRequest, message: str = "") -> Response:
     """Render the stack creation form with an example template."""
-    form_values = {name: visit.field(name) for name in ("name", "template", "parameters")}
+    form_values = {name: context.field(name) for name in ("name", "template", "parameters")}
     form_values["template"] = form_values["template"] or EXAMPLE
     return await show(
-        visit, "new-stack.html", 400 if message else 200, submitted=form_values, message=message
+        context, "new-stack.html", 400 if message else 200, submitted=form_values, message=message
     )
 
 
-async def create_stack(visit: PageRequest) -> Response:
+async def create_stack(context: PageRequest) -> Response:
     """Create a stack from the submitted template, or show the validation error."""
     body: dict[str, Any] = {
-        "stack_name": visit.field("name"),
-        "template": visit.field("template"),
-        "disable_rollback": not visit.field("rollback"),
+        "stack_name": context.field("name"),
+        "template": context.field("template"),
+        "disable_rollback": not context.field("rollback"),
     }
     try:
-        body["parameters"] = parse_parameters(visit.field("parameters"))
-        created = await call_api(visit, "POST", "/stacks", body)
+        body["parameters"] = parse_parameters(context.field("parameters"))
+        created = await call_api(context, "POST", "/stacks", body)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await new_stack(visit, error.message)
+        return await new_stack(context, error.message)
     return login.redirect(f"{PREFIX}/stack/{created['stack']['id']}")
 
 
-async def stack(visit: PageRequest, message: str = "", changes: Any = None) -> Response:
+async def stack(context: PageRequest, message: str = "", changes: Any = None) -> Response:
     """Render a stack's outputs, resources and recent events."""
-    path = _path(visit.path_params["stack"])
+    path = _path(context.path_params["stack"])
     body, resources, events = await asyncio.gather(
-        call_api(visit, "GET", path),
-        call_api(visit, "GET", f"{path}/resources"),
-        call_api(visit, "GET", f"{path}/events?sort_dir=desc&limit={EVENTS_MAX}"),
+        call_api(context, "GET", path),
+        call_api(context, "GET", f"{path}/resources"),
+        call_api(context, "GET", f"{path}/events?sort_dir=desc&limit={EVENTS_MAX}"),
     )
     stack_info = body["stack"]
-    form_values = {name: visit.field(name) for name in ("template", "parameters")}
+    form_values = {name: context.field(name) for name in ("template", "parameters")}
     return await show(
-        visit,
+        context,
         "stack.html",
         400 if message else 200,
         one=stack_info,
@@ -124,38 +124,38 @@ async def stack(visit: PageRequest, message: str = "", changes: Any = None) -> R
     )
 
 
-async def act(visit: PageRequest) -> Response:
+async def act(context: PageRequest) -> Response:
     """Preview, start or cancel a stack update."""
-    action, path = visit.path_params["action"], _path(visit.path_params["stack"])
+    action, path = context.path_params["action"], _path(context.path_params["stack"])
     body: dict[str, Any] = {}
-    if visit.field("template"):
-        body["template"] = visit.field("template")
+    if context.field("template"):
+        body["template"] = context.field("template")
     try:
-        body["parameters"] = parse_parameters(visit.field("parameters"))
+        body["parameters"] = parse_parameters(context.field("parameters"))
         if action == "preview":
-            preview = await call_api(visit, "PATCH", f"{path}/preview", body)
-            return await stack(visit, changes=preview["resource_changes"])
+            preview = await call_api(context, "PATCH", f"{path}/preview", body)
+            return await stack(context, changes=preview["resource_changes"])
         if action == "update":
-            await call_api(visit, "PATCH", path, body)
+            await call_api(context, "PATCH", path, body)
         elif action == "cancel":
-            await call_api(visit, "POST", f"{path}/actions", {"cancel_update": None})
+            await call_api(context, "POST", f"{path}/actions", {"cancel_update": None})
         else:
             raise Refused("NoAction", "Unknown action.")
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await stack(visit, error.message)
-    return login.redirect(f"{PREFIX}/stack/{quote(visit.path_params['stack'], safe='')}")
+        return await stack(context, error.message)
+    return login.redirect(f"{PREFIX}/stack/{quote(context.path_params['stack'], safe='')}")
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Delete the selected stacks and their resources after a confirmation."""
-    chosen = visit.form.get("stack", [])
-    if chosen and visit.field("sure") != "yes":
+    selected = context.form.get("stack", [])
+    if selected and context.field("sure") != "yes":
         selected_stacks = [
-            (await call_api(visit, "GET", _path(stack_id)))["stack"] for stack_id in chosen
+            (await call_api(context, "GET", _path(stack_id)))["stack"] for stack_id in selected
         ]
         items = [(stack_info["id"], stack_info["stack_name"]) for stack_info in selected_stacks]
-        return await show(visit, "confirm-delete.html", kind="stack", items=items, plural="stacks")
-    await delete_each(chosen, lambda stack_id: call_api(visit, "DELETE", _path(stack_id)))
+        return await show(context, "confirm-delete.html", kind="stack", items=items, plural="stacks")
+    await delete_each(selected, lambda stack_id: call_api(context, "DELETE", _path(stack_id)))
     return login.redirect(f"{PREFIX}/stacks")

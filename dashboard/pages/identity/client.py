@@ -27,32 +27,32 @@ class Directory(NamedTuple):
         return raise_for_status(SERVICE, reply).body
 
 
-async def directory_of(visit: PageRequest) -> Directory:
+async def directory_of(context: PageRequest) -> Directory:
     """Return an Identity client with the widest scope available to the user.
 
     Administrators use their session token. Users with a role on their domain get a domain-scoped
     token for this request.
     """
-    session = visit.session
+    session = context.session
     if session.is_admin:
-        return Directory(visit, session.token)
+        return Directory(context, session.token)
     identity = {"methods": ["token"], "token": {"id": session.token}}
     scope = {"domain": {"id": session.domain_id}}
-    reply = await visit.call_api("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
+    reply = await context.call_api("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
     token = reply.headers["x-subject-token"] if reply.status == 201 else session.token
-    return Directory(visit, token)
+    return Directory(context, token)
 
 
-def new_password(visit: PageRequest) -> str:
+def new_password(context: PageRequest) -> str:
     """Generate a random password without easily confused characters."""
-    random = visit.site.env.random_bytes(PASSWORD_BYTES)
+    random = context.site.env.random_bytes(PASSWORD_BYTES)
     return base64.b32encode(random).decode().rstrip("=").lower()
 
 
-def proof_of(visit: PageRequest, user: Mapping[str, Any], password: str) -> dict[str, str]:
+def proof_of(context: PageRequest, user: Mapping[str, Any], password: str) -> dict[str, str]:
     """Return a user's login details, for display once."""
     identity = {"name": user["name"], "domain": user["domain_id"]}
-    return {**identity, "password": password, "site": visit.request.site}
+    return {**identity, "password": password, "site": context.request.site}
 
 
 def is_forbidden(error: Refused) -> bool:

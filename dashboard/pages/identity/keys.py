@@ -17,32 +17,32 @@ SERVICE = "The identity service"
 LIFETIMES_DAYS = {"a week": 7, "a month": 30, "a year": 365, "unlimited": 0}
 
 
-def _top(visit: PageRequest) -> str:
-    return f"/identity/v3/users/{visit.session.user_id}/credentials/OS-EC2"
+def _top(context: PageRequest) -> str:
+    return f"/identity/v3/users/{context.session.user_id}/credentials/OS-EC2"
 
 
-def _credentials(visit: PageRequest) -> str:
-    return f"/identity/v3/users/{visit.session.user_id}/application_credentials"
+def _credentials(context: PageRequest) -> str:
+    return f"/identity/v3/users/{context.session.user_id}/application_credentials"
 
 
-def _after(visit: PageRequest, days: int) -> str:
+def _after(context: PageRequest, days: int) -> str:
     """Return the UTC time `days` from now in ISO 8601 format."""
-    now = dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1e6, dt.UTC)
+    now = dt.datetime.fromtimestamp(context.site.env.wall_us() / 1e6, dt.UTC)
     return f"{now + dt.timedelta(days=days):%Y-%m-%dT%H:%M:%S}"
 
 
-async def _list_access_keys(visit: PageRequest) -> list[str]:
+async def _list_access_keys(context: PageRequest) -> list[str]:
     """Return the user's access keys for the current project."""
-    listed = raise_for_status(SERVICE, await visit.call_api("GET", _top(visit))).body["credentials"]
+    listed = raise_for_status(SERVICE, await context.call_api("GET", _top(context))).body["credentials"]
     return [
         credential["access"]
         for credential in listed
-        if credential["tenant_id"] == visit.session.project_id
+        if credential["tenant_id"] == context.session.project_id
     ]
 
 
 async def keys(
-    visit: PageRequest,
+    context: PageRequest,
     new_key: dict[str, str] | None = None,
     credential: dict[str, Any] | None = None,
     message: str = "",
@@ -52,14 +52,14 @@ async def keys(
     The secret of a newly created one is shown only once.
     """
     rows, reply = await asyncio.gather(
-        _list_access_keys(visit), visit.call_api("GET", _credentials(visit))
+        _list_access_keys(context), context.call_api("GET", _credentials(context))
     )
-    credentials, own_id = raise_for_status(SERVICE, reply).body, visit.session.project_id
+    credentials, project_id = raise_for_status(SERVICE, reply).body, context.session.project_id
     project_credentials = [
-        entry for entry in credentials["application_credentials"] if entry["project_id"] == own_id
+        entry for entry in credentials["application_credentials"] if entry["project_id"] == project_id
     ]
     return await show(
-        visit,
+        context,
         "keys.html",
         400 if message else 200,
         rows=sorted(rows),
@@ -67,69 +67,69 @@ async def keys(
         new_secret=new_key,
         credential=credential,
         lifetimes=list(LIFETIMES_DAYS),
-        soonest=_after(visit, min(filter(None, LIFETIMES_DAYS.values()))),
+        soonest=_after(context, min(filter(None, LIFETIMES_DAYS.values()))),
         message=message,
-        name=visit.field("name") if message else "",
-        site=visit.object_site,
-        region=visit.site.region,
+        name=context.field("name") if message else "",
+        site=context.object_site,
+        region=context.site.region,
     )
 
 
-async def create_key(visit: PageRequest) -> Response:
+async def create_key(context: PageRequest) -> Response:
     """Create an S3 access key and show its secret."""
-    reply = await visit.call_api("POST", _top(visit), {"tenant_id": visit.session.project_id})
-    return await keys(visit, raise_for_status(SERVICE, reply).body["credential"])
+    reply = await context.call_api("POST", _top(context), {"tenant_id": context.session.project_id})
+    return await keys(context, raise_for_status(SERVICE, reply).body["credential"])
 
 
-async def delete_key(visit: PageRequest) -> Response:
+async def delete_key(context: PageRequest) -> Response:
     """Delete access keys after a confirmation. Clients using them are then rejected."""
-    names = [name for name in visit.form.get("key", []) if name.isalnum()]
-    if names and visit.field("sure") != "yes":
-        return await _confirm_delete(visit, names)
+    names = [name for name in context.form.get("key", []) if name.isalnum()]
+    if names and context.field("sure") != "yes":
+        return await _confirm_delete(context, names)
     for name in names:
-        raise_for_status(SERVICE, await visit.call_api("DELETE", f"{_top(visit)}/{name}"))
+        raise_for_status(SERVICE, await context.call_api("DELETE", f"{_top(context)}/{name}"))
     return login.redirect(f"{PREFIX}/keys")
 
 
-async def _confirm_delete(visit: PageRequest, names: list[str]) -> Response:
+async def _confirm_delete(context: PageRequest, names: list[str]) -> Response:
     warning = f"Applications lose access immediately: {', '.join(names)}."
-    if not set(await _list_access_keys(visit)) - set(names):
-        warning += f" You have no other access key for {visit.session.project_name}."
-        if visit.session.is_admin:
+    if not set(await _list_access_keys(context)) - set(names):
+        warning += f" You have no other access key for {context.session.project_name}."
+        if context.session.is_admin:
             warning += " For administrators, the next ringstack env creates a new key."
     title = "Delete this key?" if len(names) == 1 else f"Delete these {len(names)} keys?"
-    return await confirm(visit, title, warning, "Delete", f"{PREFIX}/keys")
+    return await confirm(context, title, warning, "Delete", f"{PREFIX}/keys")
 
 
-async def create_credential(visit: PageRequest) -> Response:
+async def create_credential(context: PageRequest) -> Response:
     """Create an application credential with the selected roles and optional expiry."""
-    days = LIFETIMES_DAYS.get(visit.field("life"), 0)
+    days = LIFETIMES_DAYS.get(context.field("life"), 0)
     credential_spec: dict[str, Any] = {
-        "name": visit.field("name"),
-        "roles": [{"name": role_name} for role_name in visit.form.get("role", [])],
+        "name": context.field("name"),
+        "roles": [{"name": role_name} for role_name in context.form.get("role", [])],
     }
     try:
         if not credential_spec["roles"]:
             raise Refused("NoRole", "Select at least one role.")
         if days:
-            credential_spec["expires_at"] = f"{_after(visit, days)}Z"
-        reply = await visit.call_api(
-            "POST", _credentials(visit), {"application_credential": credential_spec}
+            credential_spec["expires_at"] = f"{_after(context, days)}Z"
+        reply = await context.call_api(
+            "POST", _credentials(context), {"application_credential": credential_spec}
         )
         created = raise_for_status(SERVICE, reply).body["application_credential"]
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await keys(visit, message=error.message)
-    return await keys(visit, credential=created)
+        return await keys(context, message=error.message)
+    return await keys(context, credential=created)
 
 
-async def delete_credential(visit: PageRequest) -> Response:
+async def delete_credential(context: PageRequest) -> Response:
     """Delete the selected application credentials."""
 
     async def end(credential_id: str) -> None:
-        path = f"{_credentials(visit)}/{quote(credential_id, safe='')}"
-        raise_for_status(SERVICE, await visit.call_api("DELETE", path))
+        path = f"{_credentials(context)}/{quote(credential_id, safe='')}"
+        raise_for_status(SERVICE, await context.call_api("DELETE", path))
 
-    await delete_each(visit.form.get("credential", []), end)
+    await delete_each(context.form.get("credential", []), end)
     return login.redirect(f"{PREFIX}/keys")

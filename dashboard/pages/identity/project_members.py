@@ -65,32 +65,32 @@ def roles_of(listed: list[dict[str, Any]]) -> dict[str, str]:
 
 
 async def project_members(
-    visit: PageRequest, message: str = "", new_secret: dict[str, str] | None = None
+    context: PageRequest, message: str = "", new_secret: dict[str, str] | None = None
 ) -> Response:
     """Render the members of the project in the path, or of the current project.
 
     Users without permission to list role assignments see only their own roles.
     """
-    session = visit.session
-    directory = await directory_of(visit)
+    session = context.session
+    identity = await directory_of(context)
     project = {"id": session.project_id, "name": session.project_name}
-    if visit.path_params.get("project", session.project_id) != session.project_id:
-        name = quote(visit.path_params["project"], safe="")
-        project = (await directory.request("GET", f"/projects/{name}"))["project"]
+    if context.path_params.get("project", session.project_id) != session.project_id:
+        name = quote(context.path_params["project"], safe="")
+        project = (await identity.request("GET", f"/projects/{name}"))["project"]
     query = urlencode({"scope.project.id": project["id"], "include_names": "true"})
-    grants, roles, open_to_all = [], {}, True
+    grants, roles, can_list = [], {}, True
     try:
-        listed = await directory.request("GET", f"/role_assignments?{query}")
+        listed = await identity.request("GET", f"/role_assignments?{query}")
         grants = grants_of(listed["role_assignments"])
-        roles = roles_of((await directory.request("GET", "/roles"))["roles"])
+        roles = roles_of((await identity.request("GET", "/roles"))["roles"])
     except Refused as error:
         if not is_forbidden(error):
             raise
-        open_to_all = False
-    offset_param = visit.query.get("from", "")
+        can_list = False
+    offset_param = context.query.get("from", "")
     start = int(offset_param) if offset_param.isdecimal() and len(offset_param) < 10 else 0
     return await show(
-        visit,
+        context,
         "project-members.html",
         400 if message else 200,
         project=project,
@@ -98,101 +98,101 @@ async def project_members(
         more=start + ROWS_MAX if len(grants) > start + ROWS_MAX else 0,
         count=len({grant.assignee["id"] for grant in grants if grant.kind == "user"}),
         roles=roles,
-        open_to_all=open_to_all,
+        open_to_all=can_list,
         message=message,
         new_secret=new_secret,
-        form={name: visit.field(name) for name in ("name", "role", "kind")},
+        form={name: context.field(name) for name in ("name", "role", "kind")},
     )
 
 
-def members_url(visit: PageRequest, project_id: str) -> str:
+def members_url(context: PageRequest, project_id: str) -> str:
     """Return the URL of a project's members page."""
-    is_current = project_id == visit.session.project_id
+    is_current = project_id == context.session.project_id
     return f"{PREFIX}/people" if is_current else f"{PREFIX}/project/{quote(project_id, safe='')}"
 
 
-async def add(visit: PageRequest) -> Response:
+async def add(context: PageRequest) -> Response:
     """Add a user or group to a project.
 
     An unknown user is created, and the password is shown once.
     """
-    directory = await directory_of(visit)
-    project_id = visit.path_params.get("project", visit.session.project_id)
+    identity = await directory_of(context)
+    project_id = context.path_params.get("project", context.session.project_id)
     new_login = None
     try:
-        project = (await directory.request("GET", f"/projects/{quote(project_id, safe='')}"))[
+        project = (await identity.request("GET", f"/projects/{quote(project_id, safe='')}"))[
             "project"
         ]
-        role = await _find_id(directory, "role", visit.field("role"))
-        if visit.field("kind") == "group":
-            if visit.field("password"):
+        role = await _find_id(identity, "role", context.field("role"))
+        if context.field("kind") == "group":
+            if context.field("password"):
                 raise Refused("UnusedPassword", "A group has no password. Clear that field.")
-            holder = await _find_id(directory, "group", visit.field("name"), project["domain_id"])
-            await _grant(directory, project_id, "group", holder, role)
+            assignee_id = await _find_id(identity, "group", context.field("name"), project["domain_id"])
+            await _grant(identity, project_id, "group", assignee_id, role)
         else:
-            new_login = await _add_user(directory, project, role)
+            new_login = await _add_user(identity, project, role)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await project_members(visit, error.message)
+        return await project_members(context, error.message)
     if new_login is None:
-        return login.redirect(members_url(visit, project_id))
-    visit.form.clear()  # Clear the form for the next member.
-    return await project_members(visit, new_secret=new_login)
+        return login.redirect(members_url(context, project_id))
+    context.form.clear()  # Clear the form for the next member.
+    return await project_members(context, new_secret=new_login)
 
 
 async def _add_user(
-    directory: Directory, project: dict[str, Any], role: str
+    identity: Directory, project: dict[str, Any], role: str
 ) -> dict[str, str] | None:
     """Grant a role to a user, creating the user if necessary.
 
     Return the login details of a new user, otherwise None. A new user is deleted again if the grant
     fails.
     """
-    visit = directory.visit
-    name, domain_id = visit.field("name").strip(), project["domain_id"]
+    context = identity.visit
+    name, domain_id = context.field("name").strip(), project["domain_id"]
     try:
-        holder = await _find_id(directory, "user", name, domain_id)
+        assignee_id = await _find_id(identity, "user", name, domain_id)
     except NotFound:
-        password = visit.field("password") or new_password(visit)
+        password = context.field("password") or new_password(context)
         user_spec = {
             "name": name,
             "domain_id": domain_id,
             "password": password,
             "default_project_id": project["id"],
         }
-        user = (await directory.request("POST", "/users", {"user": user_spec}))["user"]
+        user = (await identity.request("POST", "/users", {"user": user_spec}))["user"]
         try:
-            await _grant(directory, project["id"], "user", user["id"], role)
+            await _grant(identity, project["id"], "user", user["id"], role)
         except RingstackError:
-            await directory.request("DELETE", f"/users/{user['id']}")
+            await identity.request("DELETE", f"/users/{user['id']}")
             raise
-        return proof_of(visit, user, password)
-    if visit.field("password"):
+        return proof_of(context, user, password)
+    if context.field("password"):
         message = f"User {name} already exists. Leave the password field empty."
         raise Refused("HasAccount", message)
-    await _grant(directory, project["id"], "user", holder, role)
+    await _grant(identity, project["id"], "user", assignee_id, role)
     return None
 
 
-async def _find_id(directory: Directory, kind: str, name: str, domain_id: str = "") -> str:
+async def _find_id(identity: Directory, kind: str, name: str, domain_id: str = "") -> str:
     """Return the ID of a user, group or role by name, or raise NotFound."""
     filters = {"name": name, "domain_id": domain_id} if domain_id else {"name": name}
-    matches = (await directory.request("GET", f"/{kind}s?{urlencode(filters)}"))[f"{kind}s"]
+    matches = (await identity.request("GET", f"/{kind}s?{urlencode(filters)}"))[f"{kind}s"]
     if not matches:
         raise NotFound("NotThere", f"There is no {kind} named {name}.")
     return str(matches[0]["id"])
 
 
-async def _grant(directory: Directory, project_id: str, kind: str, holder: str, role: str) -> None:
-    await directory.request("PUT", f"/projects/{project_id}/{kind}s/{holder}/roles/{role}")
+async def _grant(identity: Directory, project_id: str, kind: str, assignee_id: str, role: str) -> None:
+    await identity.request("PUT", f"/projects/{project_id}/{kind}s/{assignee_id}/roles/{role}")
 
 
-async def revoke_roles(visit: PageRequest) -> Response:
+async def revoke_roles(context: PageRequest) -> Response:
     """Revoke the selected role assignments and return to the originating page."""
-    chosen = visit.form.get("grant", [])
-    if not all(GRANT.fullmatch(grant_path) for grant_path in chosen):
+    selected = context.form.get("grant", [])
+    if not all(GRANT.fullmatch(grant_path) for grant_path in selected):
         raise Refused("BadGrant", "Only project and domain roles can be removed here.")
-    directory = await directory_of(visit)
-    await delete_each(chosen, lambda grant_path: directory.request("DELETE", f"/{grant_path}"))
-    return login.redirect(login.safe_redirect_target(visit.field("back")))
+    identity = await directory_of(context)
+    await delete_each(selected, lambda grant_path: identity.request("DELETE", f"/{grant_path}"))
+    return login.redirect(login.safe_redirect_target(context.field("back")))

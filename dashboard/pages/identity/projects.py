@@ -105,7 +105,7 @@ def heading(limits: Sequence[Limit]) -> str:
 # -- Per-service quota APIs -----------------------------------------------------------------------
 
 
-def _paths(project_id: str, own_id: str) -> dict[str, tuple[str, str, str]]:
+def _paths(project_id: str, session_project_id: str) -> dict[str, tuple[str, str, str]]:
     """Return each service's quota read path, update path and JSON body key."""
     quoted_id = quote(project_id, safe="")
     return {
@@ -115,8 +115,8 @@ def _paths(project_id: str, own_id: str) -> dict[str, tuple[str, str, str]]:
             "quota_set",
         ),
         "Volumes": (
-            f"/volume/v3/{own_id}/os-quota-sets/{quoted_id}?usage=True",
-            f"/volume/v3/{own_id}/os-quota-sets/{quoted_id}",
+            f"/volume/v3/{session_project_id}/os-quota-sets/{quoted_id}?usage=True",
+            f"/volume/v3/{session_project_id}/os-quota-sets/{quoted_id}",
             "quota_set",
         ),
         "Networks": (
@@ -127,11 +127,11 @@ def _paths(project_id: str, own_id: str) -> dict[str, tuple[str, str, str]]:
     }
 
 
-async def _limits(visit: PageRequest, project_id: str, service: str) -> list[Limit] | str:
+async def _limits(context: PageRequest, project_id: str, service: str) -> list[Limit] | str:
     """Return one service's quotas, or its error message so that others still show."""
     try:
         if service == "Objects":
-            headers = (await visit.objects("HEAD", account=f"AUTH_{project_id}")).headers
+            headers = (await context.objects("HEAD", account=f"AUTH_{project_id}")).headers
             quota = headers.get("x-account-quota-bytes") or headers.get(
                 "x-account-meta-quota-bytes"
             )
@@ -142,9 +142,9 @@ async def _limits(visit: PageRequest, project_id: str, service: str) -> list[Lim
                 }
             }
         else:
-            path, _, name = _paths(project_id, visit.session.project_id)[service]
+            path, _, name = _paths(project_id, context.session.project_id)[service]
             quotas = raise_for_status(
-                f"The {service.lower()} service", await visit.call_api("GET", path)
+                f"The {service.lower()} service", await context.call_api("GET", path)
             ).body[name]
     except RingstackError as error:
         if error.code == "LogIn":
@@ -161,42 +161,42 @@ async def _limits(visit: PageRequest, project_id: str, service: str) -> list[Lim
 
 
 async def _set(
-    visit: PageRequest, project_id: str, service: str, new_limits: dict[str, int]
+    context: PageRequest, project_id: str, service: str, new_limits: dict[str, int]
 ) -> None:
     if service == "Objects":
         headers = {"X-Account-Quota-Bytes": str(max(0, new_limits["bytes"]))}
-        await visit.objects("POST", headers=headers, account=f"AUTH_{project_id}")
+        await context.objects("POST", headers=headers, account=f"AUTH_{project_id}")
         return
-    _, path, name = _paths(project_id, visit.session.project_id)[service]
-    reply = await visit.call_api("PUT", path, {name: new_limits})
+    _, path, name = _paths(project_id, context.session.project_id)[service]
+    reply = await context.call_api("PUT", path, {name: new_limits})
     raise_for_status(f"The {service.lower()} service", reply)
 
 
 # -- Pages ----------------------------------------------------------------------------------------
 
 
-async def limits(visit: PageRequest, message: str = "") -> Response:
+async def limits(context: PageRequest, message: str = "") -> Response:
     """Render the quota usage of the project in the path, or of the current project.
 
     Administrators can edit the quotas on this page.
     """
-    session = visit.session
-    project_id = visit.path_params.get("project", session.project_id)
+    session = context.session
+    project_id = context.path_params.get("project", session.project_id)
     is_own = project_id == session.project_id
     project = {"id": project_id, "name": session.project_name}
-    page_context: dict[str, Any] = {}
+    template_vars: dict[str, Any] = {}
     if not is_own:
-        reply = await visit.call_api("GET", f"/identity/v3/projects/{quote(project_id, safe='')}")
+        reply = await context.call_api("GET", f"/identity/v3/projects/{quote(project_id, safe='')}")
         project = raise_for_status(SERVICE, reply).body["project"]
         # Omit the project switcher, as a page may make at most six API calls.
-        page_context = {"projects": []}
+        template_vars = {"projects": []}
     offered_services = [service for service in RESOURCES if session.offers(PAGE_OF[service])]
     results = await asyncio.gather(
-        *(_limits(visit, project["id"], service) for service in offered_services)
+        *(_limits(context, project["id"], service) for service in offered_services)
     )
     sections = dict(zip(offered_services, results, strict=True))
     return await show(
-        visit,
+        context,
         "limits.html",
         400 if message else 200,
         project=project,
@@ -211,33 +211,33 @@ async def limits(visit: PageRequest, message: str = "") -> Response:
             ]
         ),
         message=message,
-        people=members_url(visit, project["id"]),
+        people=members_url(context, project["id"]),
         place=f"{PREFIX}/project/{quote(project['id'], safe='')}/limits",
-        **page_context,
+        **template_vars,
     )
 
 
-async def change_limits(visit: PageRequest) -> Response:
+async def change_limits(context: PageRequest) -> Response:
     """Update the quotas whose fields changed. An empty field means unlimited."""
-    project_id = visit.path_params["project"]
+    project_id = context.path_params["project"]
     try:
         for service, resources in RESOURCES.items():
-            if not any(f"{service}.{resource.name}" in visit.form for resource in resources):
+            if not any(f"{service}.{resource.name}" in context.form for resource in resources):
                 continue
-            now = await _limits(visit, project_id, service)
-            if isinstance(now, str):
-                raise Refused("NotRead", now)
+            current_limits = await _limits(context, project_id, service)
+            if isinstance(current_limits, str):
+                raise Refused("NotRead", current_limits)
             new_limits = {
                 limit.resource.name: _count(text, limit.resource)
-                for limit in now
-                if (text := visit.field(f"{service}.{limit.resource.name}").strip()) != limit.field
+                for limit in current_limits
+                if (text := context.field(f"{service}.{limit.resource.name}").strip()) != limit.field
             }
             if new_limits:
-                await _set(visit, project_id, service, new_limits)
+                await _set(context, project_id, service, new_limits)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await limits(visit, error.message)
+        return await limits(context, error.message)
     return login.redirect(f"{PREFIX}/project/{quote(project_id, safe='')}/limits")
 
 
@@ -252,40 +252,40 @@ def _count(text: str, resource: Resource) -> int:
     return count
 
 
-async def projects(visit: PageRequest, message: str = "") -> Response:
+async def projects(context: PageRequest, message: str = "") -> Response:
     """Render all projects if the user may list them, otherwise the user's own."""
-    directory = await directory_of(visit)
-    params = {"limit": str(ROWS_MAX), "marker": visit.query.get("after", "")}
+    identity = await directory_of(context)
+    params = {"limit": str(ROWS_MAX), "marker": context.query.get("after", "")}
     query = urlencode({name: value for name, value in params.items() if value})
     try:
-        listed, can_create = await directory.request("GET", f"/projects?{query}"), True
+        listed, can_create = await identity.request("GET", f"/projects?{query}"), True
     except Refused as error:
         if not is_forbidden(error):
             raise
-        listed, can_create = await directory.request("GET", "/auth/projects"), False
+        listed, can_create = await identity.request("GET", "/auth/projects"), False
     rows = listed["projects"]
     return await show(
-        visit,
+        context,
         "projects.html",
         400 if message else 200,
         rows=sorted(rows, key=lambda project: str(project["name"]).casefold()),
         more=rows[-1]["id"] if listed["links"]["next"] else "",
         can_create=can_create,
         message=message,
-        name=visit.field("name"),
+        name=context.field("name"),
     )
 
 
-async def create_project(visit: PageRequest) -> Response:
+async def create_project(context: PageRequest) -> Response:
     """Create a project and redirect to its members page."""
-    project_spec = {"name": visit.field("name"), "description": visit.field("description")}
-    project_spec["domain_id"] = visit.session.domain_id
+    project_spec = {"name": context.field("name"), "description": context.field("description")}
+    project_spec["domain_id"] = context.session.domain_id
     try:
-        created = await (await directory_of(visit)).request(
+        created = await (await directory_of(context)).request(
             "POST", "/projects", {"project": project_spec}
         )
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await projects(visit, error.message)
-    return login.redirect(members_url(visit, created["project"]["id"]))
+        return await projects(context, error.message)
+    return login.redirect(members_url(context, created["project"]["id"]))

@@ -31,19 +31,19 @@ def path_of(kind: str, name: str) -> str:
     return f"{TOP}/{PLURAL[kind]}/{quote(name, safe='')}"
 
 
-async def providers(visit: PageRequest, message: str = "") -> Response:
+async def providers(context: PageRequest, message: str = "") -> Response:
     """Render all providers and mappings, or a notice if access is denied."""
-    directory = await directory_of(visit)
+    identity = await directory_of(context)
     try:
         listing, mappings = await asyncio.gather(
-            *(directory.request("GET", f"{TOP}/{plural}") for plural in PLURAL.values())
+            *(identity.request("GET", f"{TOP}/{plural}") for plural in PLURAL.values())
         )
     except Refused as error:
         if not is_forbidden(error):
             raise
-        return await show(visit, "providers.html", 400 if message else 200, is_open=False)
+        return await show(context, "providers.html", 400 if message else 200, is_open=False)
     return await show(
-        visit,
+        context,
         "providers.html",
         400 if message else 200,
         is_open=True,
@@ -51,7 +51,7 @@ async def providers(visit: PageRequest, message: str = "") -> Response:
         mappings=mappings["mappings"],
         claims=CLAIMS,
         message=message,
-        form={name: visit.field(name) for name in FIELDS},
+        form={name: context.field(name) for name in FIELDS},
     )
 
 
@@ -67,34 +67,34 @@ def rules_of(claim: str, groups: list[str], domain_id: str) -> list[dict[str, An
     ]
 
 
-async def create_provider(visit: PageRequest) -> Response:
+async def create_provider(context: PageRequest) -> Response:
     """Create a provider with its protocol and mapping.
 
     If any step is rejected, the earlier ones are undone and the error is shown next to the form.
     """
-    directory, name = await directory_of(visit), visit.field("name").strip()
+    identity, name = await directory_of(context), context.field("name").strip()
     groups = [
-        group_name.strip() for group_name in visit.field("groups").split(",") if group_name.strip()
+        group_name.strip() for group_name in context.field("groups").split(",") if group_name.strip()
     ]
-    rules = rules_of(visit.field("claim"), groups, visit.session.domain_id)
+    rules = rules_of(context.field("claim"), groups, context.session.domain_id)
     provider_path, mapping = path_of("provider", name), path_of("mapping", name)
     bodies_by_path = {
         mapping: {"mapping": {"rules": rules}},
         provider_path: {
-            "identity_provider": {"enabled": True, "remote_ids": [visit.field("issuer").strip()]}
+            "identity_provider": {"enabled": True, "remote_ids": [context.field("issuer").strip()]}
         },
         f"{provider_path}/protocols/{PROTOCOL}": {"protocol": {"mapping_id": name}},
     }
     created_paths: list[str] = []
     try:
         for path, body in bodies_by_path.items():
-            await directory.request("PUT", path, body)
+            await identity.request("PUT", path, body)
             created_paths.append(path)
     except Refused as error:
-        await delete_each(created_paths[::-1], lambda path: directory.request("DELETE", path))
+        await delete_each(created_paths[::-1], lambda path: identity.request("DELETE", path))
         if error.code == "LogIn":
             raise
-        return await providers(visit, error.message)
+        return await providers(context, error.message)
     return login.redirect(page_of("provider", name))
 
 
@@ -103,18 +103,18 @@ def page_of(kind: str, name: str) -> str:
     return f"{PREFIX}/{kind}/{quote(name, safe='')}"
 
 
-async def provider(visit: PageRequest, message: str = "") -> Response:
+async def provider(context: PageRequest, message: str = "") -> Response:
     """Render a provider's status, protocols and required server-side configuration."""
-    directory, name = await directory_of(visit), visit.path_params["provider"]
+    identity, name = await directory_of(context), context.path_params["provider"]
     provider_path = path_of("provider", name)
     body, protocols, mappings = await asyncio.gather(
         *(
-            directory.request("GET", path)
+            identity.request("GET", path)
             for path in (provider_path, f"{provider_path}/protocols", f"{TOP}/mappings")
         )
     )
     return await show(
-        visit,
+        context,
         "provider.html",
         400 if message else 200,
         provider=body["identity_provider"],
@@ -125,12 +125,12 @@ async def provider(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def change_provider(visit: PageRequest) -> Response:
+async def change_provider(context: PageRequest) -> Response:
     """Enable or disable a provider, or add, change or remove one of its protocols."""
-    directory, name = await directory_of(visit), visit.path_params["provider"]
-    provider_path, action = path_of("provider", name), visit.path_params["action"]
-    protocol = f"{provider_path}/protocols/{quote(visit.field('protocol').strip(), safe='')}"
-    mapping = {"protocol": {"mapping_id": visit.field("mapping")}}
+    identity, name = await directory_of(context), context.path_params["provider"]
+    provider_path, action = path_of("provider", name), context.path_params["action"]
+    protocol = f"{provider_path}/protocols/{quote(context.field('protocol').strip(), safe='')}"
+    mapping = {"protocol": {"mapping_id": context.field("mapping")}}
     calls_by_action: dict[str, tuple[str, str, Any]] = {
         "open": ("PATCH", provider_path, {"identity_provider": {"enabled": True}}),
         "close": ("PATCH", provider_path, {"identity_provider": {"enabled": False}}),
@@ -140,71 +140,71 @@ async def change_provider(visit: PageRequest) -> Response:
     }
     if action not in calls_by_action:
         raise Refused("BadAction", "Unknown action.")
-    return await _changed(visit, directory, "provider", *calls_by_action[action])
+    return await _changed(context, identity, "provider", *calls_by_action[action])
 
 
-async def mapping(visit: PageRequest, message: str = "") -> Response:
+async def mapping(context: PageRequest, message: str = "") -> Response:
     """Render the editor for a mapping's rules."""
-    directory, name = await directory_of(visit), visit.path_params["mapping"]
-    mapping_info = (await directory.request("GET", path_of("mapping", name)))["mapping"]
+    identity, name = await directory_of(context), context.path_params["mapping"]
+    mapping_info = (await identity.request("GET", path_of("mapping", name)))["mapping"]
     rules = msgspec.json.format(msgspec.json.encode(mapping_info["rules"]), indent=2).decode()
     return await show(
-        visit,
+        context,
         "mapping.html",
         400 if message else 200,
         name=mapping_info["id"],
-        rules=visit.field("rules") or rules,
+        rules=context.field("rules") or rules,
         place=page_of("mapping", name),
         message=message,
     )
 
 
-async def change_mapping(visit: PageRequest) -> Response:
+async def change_mapping(context: PageRequest) -> Response:
     """Replace a mapping's rules. The new rules apply from the next login."""
     try:
-        rules = msgspec.json.decode(visit.field("rules"))
+        rules = msgspec.json.decode(context.field("rules"))
     except msgspec.MsgspecError as error:
-        return await mapping(visit, f"Invalid JSON: {error}")
-    path = path_of("mapping", visit.path_params["mapping"])
+        return await mapping(context, f"Invalid JSON: {error}")
+    path = path_of("mapping", context.path_params["mapping"])
     body = {"mapping": {"rules": rules}}
-    return await _changed(visit, await directory_of(visit), "mapping", "PATCH", path, body)
+    return await _changed(context, await directory_of(context), "mapping", "PATCH", path, body)
 
 
-async def create_mapping(visit: PageRequest) -> Response:
+async def create_mapping(context: PageRequest) -> Response:
     """Create a starter mapping that names users by their `sub` claim."""
-    name = visit.field("name").strip()
-    body = {"mapping": {"rules": rules_of("sub", [], visit.session.domain_id)[:1]}}
+    name = context.field("name").strip()
+    body = {"mapping": {"rules": rules_of("sub", [], context.session.domain_id)[:1]}}
     try:
-        await (await directory_of(visit)).request("PUT", path_of("mapping", name), body)
+        await (await directory_of(context)).request("PUT", path_of("mapping", name), body)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await providers(visit, error.message)
+        return await providers(context, error.message)
     return login.redirect(page_of("mapping", name))
 
 
 async def _changed(
-    visit: PageRequest, directory: Directory, kind: str, method: str, path: str, body: Any
+    context: PageRequest, identity: Directory, kind: str, method: str, path: str, body: Any
 ) -> Response:
     """Make an API call and return to the page, showing the error if it is rejected."""
     try:
-        await directory.request(method, path, body)
+        await identity.request(method, path, body)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await (provider if kind == "provider" else mapping)(visit, error.message)
-    return login.redirect(page_of(kind, visit.path_params[kind]))
+        return await (provider if kind == "provider" else mapping)(context, error.message)
+    return login.redirect(page_of(kind, context.path_params[kind]))
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Delete the selected providers or mappings after a confirmation."""
-    kind = visit.field("kind")
+    kind = context.field("kind")
     if kind not in PLURAL:
         raise Refused("BadKind", "Only identity providers and mappings can be deleted here.")
-    chosen = visit.form.get(kind, [])
-    if chosen and visit.field("sure") != "yes":
-        items = [(name, name) for name in chosen]
-        return await show(visit, "confirm-delete.html", kind=kind, items=items, plural="providers")
-    directory = await directory_of(visit)
-    await delete_each(chosen, lambda name: directory.request("DELETE", path_of(kind, name)))
+    selected = context.form.get(kind, [])
+    if selected and context.field("sure") != "yes":
+        items = [(name, name) for name in selected]
+        return await show(context, "confirm-delete.html", kind=kind, items=items, plural="providers")
+    identity = await directory_of(context)
+    await delete_each(selected, lambda name: identity.request("DELETE", path_of(kind, name)))
     return login.redirect(f"{PREFIX}/providers")

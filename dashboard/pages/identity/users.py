@@ -24,35 +24,35 @@ ROWS_MAX = 100
 KINDS = ("user", "group")
 
 
-async def users(visit: PageRequest, message: str = "") -> Response:
+async def users(context: PageRequest, message: str = "") -> Response:
     """Render the users, 100 per page, and groups, or a notice if access is denied."""
-    directory = await directory_of(visit)
-    part = visit.query.get("part", "")
+    identity = await directory_of(context)
+    name_filter = context.query.get("part", "")
     params = {
         "limit": str(ROWS_MAX),
-        "marker": visit.query.get("after", ""),
-        "name__icontains": part,
+        "marker": context.query.get("after", ""),
+        "name__icontains": name_filter,
     }
     query = urlencode({name: value for name, value in params.items() if value})
     try:
         listing, groups = await asyncio.gather(
-            directory.request("GET", f"/users?{query}"),
-            directory.request("GET", f"/groups?limit={ROWS_MAX}"),
+            identity.request("GET", f"/users?{query}"),
+            identity.request("GET", f"/groups?limit={ROWS_MAX}"),
         )
     except Refused as error:
         if not is_forbidden(error):
             raise
-        return await show(visit, "users.html", 400 if message else 200, is_open=False)
+        return await show(context, "users.html", 400 if message else 200, is_open=False)
     rows = listing["users"]
     return await show(
-        visit,
+        context,
         "users.html",
         400 if message else 200,
         is_open=True,
         rows=_by_name(rows),
         more=rows[-1]["id"] if listing["links"]["next"] else "",
         groups=_by_name(groups["groups"]),
-        part=part,
+        part=name_filter,
         message=message,
     )
 
@@ -61,35 +61,35 @@ def _by_name(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return sorted(rows, key=lambda row: str(row["name"]).casefold())
 
 
-async def create_group(visit: PageRequest) -> Response:
+async def create_group(context: PageRequest) -> Response:
     """Create a group in the current user's domain."""
-    group_spec = {"name": visit.field("name"), "domain_id": visit.session.domain_id}
-    return await _create_group_or_show_error(visit, "POST", "/groups", {"group": group_spec})
+    group_spec = {"name": context.field("name"), "domain_id": context.session.domain_id}
+    return await _create_group_or_show_error(context, "POST", "/groups", {"group": group_spec})
 
 
 async def _create_group_or_show_error(
-    visit: PageRequest, method: str, path: str, body: Any
+    context: PageRequest, method: str, path: str, body: Any
 ) -> Response:
     try:
-        created = await (await directory_of(visit)).request(method, path, body)
+        created = await (await directory_of(context)).request(method, path, body)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await users(visit, error.message)
+        return await users(context, error.message)
     return login.redirect(f"{PREFIX}/group/{created['group']['id']}")
 
 
-async def user(visit: PageRequest, new_login: dict[str, str] | None = None) -> Response:
+async def user(context: PageRequest, new_login: dict[str, str] | None = None) -> Response:
     """Render a user's roles and groups, and the password if it was just reset."""
-    directory = await directory_of(visit)
-    user_id = quote(visit.path_params["user"], safe="")
+    identity = await directory_of(context)
+    user_id = quote(context.path_params["user"], safe="")
     body, roles, groups = await asyncio.gather(
-        directory.request("GET", f"/users/{user_id}"),
-        _roles_of(directory, "user", user_id),
-        directory.request("GET", f"/users/{user_id}/groups"),
+        identity.request("GET", f"/users/{user_id}"),
+        _roles_of(identity, "user", user_id),
+        identity.request("GET", f"/users/{user_id}/groups"),
     )
     return await show(
-        visit,
+        context,
         "user.html",
         user=body["user"],
         grants=roles,
@@ -98,41 +98,41 @@ async def user(visit: PageRequest, new_login: dict[str, str] | None = None) -> R
     )
 
 
-async def _roles_of(directory: Directory, kind: str, holder: str) -> Any:
-    query = f"{kind}.id={holder}&include_names=true"
+async def _roles_of(identity: Directory, kind: str, assignee_id: str) -> Any:
+    query = f"{kind}.id={assignee_id}&include_names=true"
     return grants_of(
-        (await directory.request("GET", f"/role_assignments?{query}"))["role_assignments"]
+        (await identity.request("GET", f"/role_assignments?{query}"))["role_assignments"]
     )
 
 
-async def change_user(visit: PageRequest) -> Response:
+async def change_user(context: PageRequest) -> Response:
     """Reset a user's password and show it once, or disable or enable the user."""
-    directory, action = await directory_of(visit), visit.path_params["action"]
-    path = f"/users/{quote(visit.path_params['user'], safe='')}"
+    identity, action = await directory_of(context), context.path_params["action"]
+    path = f"/users/{quote(context.path_params['user'], safe='')}"
     if action == "password":
-        password = visit.field("password") or new_password(visit)
-        body = await directory.request("PATCH", path, {"user": {"password": password}})
+        password = context.field("password") or new_password(context)
+        body = await identity.request("PATCH", path, {"user": {"password": password}})
         # Changing the password has ended this session.
-        if body["user"]["id"] == visit.session.user_id:
+        if body["user"]["id"] == context.session.user_id:
             return login.redirect(f"{PREFIX}/login")
-        return await user(visit, proof_of(visit, body["user"], password))
+        return await user(context, proof_of(context, body["user"], password))
     if action not in {"lock", "unlock"}:
         raise Refused("BadAction", "Unknown action.")
-    await directory.request("PATCH", path, {"user": {"enabled": action == "unlock"}})
-    return login.redirect(f"{PREFIX}/user/{quote(visit.path_params['user'], safe='')}")
+    await identity.request("PATCH", path, {"user": {"enabled": action == "unlock"}})
+    return login.redirect(f"{PREFIX}/user/{quote(context.path_params['user'], safe='')}")
 
 
-async def group(visit: PageRequest, message: str = "") -> Response:
+async def group(context: PageRequest, message: str = "") -> Response:
     """Render a group's members and role assignments."""
-    directory = await directory_of(visit)
-    group_id = quote(visit.path_params["group"], safe="")
+    identity = await directory_of(context)
+    group_id = quote(context.path_params["group"], safe="")
     body, roles, members = await asyncio.gather(
-        directory.request("GET", f"/groups/{group_id}"),
-        _roles_of(directory, "group", group_id),
-        directory.request("GET", f"/groups/{group_id}/users?limit=1000"),
+        identity.request("GET", f"/groups/{group_id}"),
+        _roles_of(identity, "group", group_id),
+        identity.request("GET", f"/groups/{group_id}/users?limit=1000"),
     )
     return await show(
-        visit,
+        context,
         "group.html",
         400 if message else 200,
         group=body["group"],
@@ -142,43 +142,43 @@ async def group(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def change_group(visit: PageRequest) -> Response:
+async def change_group(context: PageRequest) -> Response:
     """Add a user to a group by name, or remove the selected members."""
-    directory, action = await directory_of(visit), visit.path_params["action"]
-    top = f"/groups/{quote(visit.path_params['group'], safe='')}"
+    identity, action = await directory_of(context), context.path_params["action"]
+    group_path = f"/groups/{quote(context.path_params['group'], safe='')}"
     if action == "remove":
-        chosen = visit.form.get("user", [])
+        selected = context.form.get("user", [])
         await delete_each(
-            chosen,
-            lambda user_id: directory.request("DELETE", f"{top}/users/{quote(user_id, safe='')}"),
+            selected,
+            lambda user_id: identity.request("DELETE", f"{group_path}/users/{quote(user_id, safe='')}"),
         )
     elif action == "add":
-        domain_id = (await directory.request("GET", top))["group"]["domain_id"]
-        query = urlencode({"name": visit.field("name"), "domain_id": domain_id})
-        matches = (await directory.request("GET", f"/users?{query}"))["users"]
+        domain_id = (await identity.request("GET", group_path))["group"]["domain_id"]
+        query = urlencode({"name": context.field("name"), "domain_id": domain_id})
+        matches = (await identity.request("GET", f"/users?{query}"))["users"]
         if not matches:
-            return await group(visit, f"There is no user named {visit.field('name')}.")
-        await directory.request("PUT", f"{top}/users/{matches[0]['id']}")
+            return await group(context, f"There is no user named {context.field('name')}.")
+        await identity.request("PUT", f"{group_path}/users/{matches[0]['id']}")
     else:
         raise Refused("BadAction", "Unknown action.")
-    return login.redirect(f"{PREFIX}/group/{quote(visit.path_params['group'], safe='')}")
+    return login.redirect(f"{PREFIX}/group/{quote(context.path_params['group'], safe='')}")
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Delete the selected users or groups after a confirmation."""
-    kind = visit.field("kind")
+    kind = context.field("kind")
     if kind not in KINDS:
         raise Refused("BadKind", "Only users and groups can be deleted here.")
-    chosen, directory = visit.form.get(kind, []), await directory_of(visit)
-    if chosen and visit.field("sure") != "yes":
+    selected, identity = context.form.get(kind, []), await directory_of(context)
+    if selected and context.field("sure") != "yes":
         bodies = [
-            await directory.request("GET", f"/{kind}s/{quote(selected_id, safe='')}")
-            for selected_id in chosen
+            await identity.request("GET", f"/{kind}s/{quote(selected_id, safe='')}")
+            for selected_id in selected
         ]
         items = [(body[kind]["id"], body[kind]["name"]) for body in bodies]
-        return await show(visit, "confirm-delete.html", kind=kind, items=items, plural="users")
+        return await show(context, "confirm-delete.html", kind=kind, items=items, plural="users")
     await delete_each(
-        chosen,
-        lambda selected_id: directory.request("DELETE", f"/{kind}s/{quote(selected_id, safe='')}"),
+        selected,
+        lambda selected_id: identity.request("DELETE", f"/{kind}s/{quote(selected_id, safe='')}"),
     )
     return login.redirect(f"{PREFIX}/users")

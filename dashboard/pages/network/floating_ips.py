@@ -15,73 +15,73 @@ from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 
-async def addresses(visit: PageRequest, message: str = "") -> Response:
+async def addresses(context: PageRequest, message: str = "") -> Response:
     """Render the project's floating IPs and the form to allocate one."""
-    project_id = visit.session.project_id
-    listing, outside, servers = await asyncio.gather(
-        call_api(visit, "GET", f"/floatingips?project_id={project_id}"),
-        call_api(visit, "GET", "/networks?router:external=true"),
-        server_names(visit),
+    project_id = context.session.project_id
+    listing, external, servers = await asyncio.gather(
+        call_api(context, "GET", f"/floatingips?project_id={project_id}"),
+        call_api(context, "GET", "/networks?router:external=true"),
+        server_names(context),
     )
     rows = sorted(
         listing["floatingips"], key=lambda floating_ip: str(floating_ip["floating_ip_address"])
     )
     return await show(
-        visit,
+        context,
         "addresses.html",
         400 if message else 200,
         rows=[
             (floating_ip, (floating_ip["port_details"] or {}).get("device_id", ""))
             for floating_ip in rows
         ],
-        outside=outside["networks"],
+        outside=external["networks"],
         servers=servers,
         message=message,
     )
 
 
-async def create_address(visit: PageRequest) -> Response:
+async def create_address(context: PageRequest) -> Response:
     """Allocate a floating IP, optionally associating it with a server."""
-    floating_ip: dict[str, Any] = {"floating_network_id": visit.field("network")}
-    return await _call_or_show_error(visit, "POST", "/floatingips", floating_ip)
+    floating_ip: dict[str, Any] = {"floating_network_id": context.field("network")}
+    return await _call_or_show_error(context, "POST", "/floatingips", floating_ip)
 
 
-async def associate(visit: PageRequest) -> Response:
+async def associate(context: PageRequest) -> Response:
     """Associate a floating IP with a server, or disassociate it."""
-    name = quote(visit.path_params["address"], safe="")
-    return await _call_or_show_error(visit, "PUT", f"/floatingips/{name}", {"port_id": None})
+    name = quote(context.path_params["address"], safe="")
+    return await _call_or_show_error(context, "PUT", f"/floatingips/{name}", {"port_id": None})
 
 
 async def _call_or_show_error(
-    visit: PageRequest, method: str, path: str, floating_ip: dict[str, Any]
+    context: PageRequest, method: str, path: str, floating_ip: dict[str, Any]
 ) -> Response:
     try:
-        if visit.field("server"):
-            floating_ip["port_id"] = await first_port(visit, visit.field("server"))
-        await call_api(visit, method, path, {"floatingip": floating_ip})
+        if context.field("server"):
+            floating_ip["port_id"] = await first_port(context, context.field("server"))
+        await call_api(context, method, path, {"floatingip": floating_ip})
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await addresses(visit, error.message)
+        return await addresses(context, error.message)
     return login.redirect(f"{PREFIX}/addresses")
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Release floating IPs after a confirmation, as they cannot be recovered."""
-    chosen = visit.form.get("address", [])
-    if chosen and visit.field("sure") != "yes":
+    selected = context.form.get("address", [])
+    if selected and context.field("sure") != "yes":
         bodies = [
-            await call_api(visit, "GET", f"/floatingips/{quote(address_id, safe='')}")
-            for address_id in chosen
+            await call_api(context, "GET", f"/floatingips/{quote(address_id, safe='')}")
+            for address_id in selected
         ]
         items = [
             (body["floatingip"]["id"], body["floatingip"]["floating_ip_address"]) for body in bodies
         ]
         return await show(
-            visit, "confirm-delete.html", kind="address", items=items, plural="addresses"
+            context, "confirm-delete.html", kind="address", items=items, plural="addresses"
         )
     await delete_each(
-        chosen,
-        lambda address_id: call_api(visit, "DELETE", f"/floatingips/{quote(address_id, safe='')}"),
+        selected,
+        lambda address_id: call_api(context, "DELETE", f"/floatingips/{quote(address_id, safe='')}"),
     )
     return login.redirect(f"{PREFIX}/addresses")

@@ -22,9 +22,9 @@ TOPOLOGY_NODES_MAX = 300
 RANGES = ipaddress.ip_network("10.0.0.0/8")
 
 
-async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the Networking API and return the body, or raise RingstackError."""
-    return raise_for_status(SERVICE, await visit.call_api(method, TOP + path, body)).body
+    return raise_for_status(SERVICE, await context.call_api(method, TOP + path, body)).body
 
 
 def list_page(resources: list[dict[str, Any]], after: str) -> tuple[list[dict[str, Any]], str]:
@@ -33,25 +33,25 @@ def list_page(resources: list[dict[str, Any]], after: str) -> tuple[list[dict[st
     The page starts after the resource with ID `after`, or at the beginning if there is none.
     """
     ordered = sorted(resources, key=lambda resource: (resource["name"], resource["id"]))
-    begin = next((at + 1 for at, resource in enumerate(ordered) if resource["id"] == after), 0)
+    begin = next((index + 1 for index, resource in enumerate(ordered) if resource["id"] == after), 0)
     rows = ordered[begin : begin + ROWS_MAX]
     return rows, rows[-1]["id"] if begin + ROWS_MAX < len(ordered) else ""
 
 
-async def networks(visit: PageRequest, message: str = "") -> Response:
+async def networks(context: PageRequest, message: str = "") -> Response:
     """Render the usable networks with their subnets, and suggest a free CIDR."""
     listing, subnets, routers = await asyncio.gather(
-        call_api(visit, "GET", "/networks"),
-        call_api(visit, "GET", "/subnets"),
-        call_api(visit, "GET", "/routers"),
+        call_api(context, "GET", "/networks"),
+        call_api(context, "GET", "/subnets"),
+        call_api(context, "GET", "/routers"),
     )
     ranges: dict[str, list[str]] = {}
     for subnet in subnets["subnets"]:
         ranges.setdefault(subnet["network_id"], []).append(subnet["cidr"])
-    usable_networks = list_usable_networks(visit, listing["networks"])
-    rows, more = list_page(usable_networks, visit.query.get("after", ""))
+    usable_networks = list_usable_networks(context, listing["networks"])
+    rows, more = list_page(usable_networks, context.query.get("after", ""))
     return await show(
-        visit,
+        context,
         "networks.html",
         400 if message else 200,
         rows=rows,
@@ -60,25 +60,25 @@ async def networks(visit: PageRequest, message: str = "") -> Response:
         routers=[
             router
             for router in routers["routers"]
-            if router["external_gateway_info"] and router["project_id"] == visit.session.project_id
+            if router["external_gateway_info"] and router["project_id"] == context.session.project_id
         ],
         outside=[network for network in usable_networks if network["router:external"]],
-        suggested=visit.field("range")
+        suggested=context.field("range")
         or free_range([subnet["cidr"] for subnet in subnets["subnets"]]),
         message=message,
     )
 
 
-async def topology(visit: PageRequest) -> Response:
+async def topology(context: PageRequest) -> Response:
     """Render the project's network topology diagram."""
-    project_id = visit.session.project_id
+    project_id = context.session.project_id
     listing, routers, ports, servers = await asyncio.gather(
-        call_api(visit, "GET", "/networks"),
-        call_api(visit, "GET", f"/routers?project_id={project_id}"),
-        call_api(visit, "GET", f"/ports?project_id={project_id}"),
-        server_names(visit),
+        call_api(context, "GET", "/networks"),
+        call_api(context, "GET", f"/routers?project_id={project_id}"),
+        call_api(context, "GET", f"/ports?project_id={project_id}"),
+        server_names(context),
     )
-    usable_networks = list_usable_networks(visit, listing["networks"])
+    usable_networks = list_usable_networks(context, listing["networks"])
     server_entries = [{"id": server_id, "name": name} for server_id, name in servers.items()]
     rows = network_topology.layout(
         network_topology.topology_nodes(
@@ -86,7 +86,7 @@ async def topology(visit: PageRequest) -> Response:
         )
     )
     return await show(
-        visit,
+        context,
         "topology.html",
         rows=rows[:TOPOLOGY_NODES_MAX],
         more=max(0, len(rows) - TOPOLOGY_NODES_MAX),
@@ -105,96 +105,96 @@ def free_range(used_cidrs: list[str]) -> str:
     return f"{ipaddress.IPv4Address(free)}/24" if free < last else ""
 
 
-async def create_network(visit: PageRequest) -> Response:
+async def create_network(context: PageRequest) -> Response:
     """Create a network with one subnet, optionally attached to a gateway router.
 
     If a step fails, the resources already created are deleted.
     """
     network_id = ""
     try:
-        name = visit.field("name")
-        network_id = (await call_api(visit, "POST", "/networks", {"network": {"name": name}}))[
+        name = context.field("name")
+        network_id = (await call_api(context, "POST", "/networks", {"network": {"name": name}}))[
             "network"
         ]["id"]
         subnet_spec = {
             "network_id": network_id,
             "ip_version": 4,
-            "cidr": visit.field("range"),
+            "cidr": context.field("range"),
             "name": name,
         }
-        subnet = (await call_api(visit, "POST", "/subnets", {"subnet": subnet_spec}))["subnet"][
+        subnet = (await call_api(context, "POST", "/subnets", {"subnet": subnet_spec}))["subnet"][
             "id"
         ]
-        if visit.field("way"):
-            await _attach_to_router(visit, name, subnet, visit.field("way"))
+        if context.field("way"):
+            await _attach_to_router(context, name, subnet, context.field("way"))
     except RingstackError as error:
         if error.code == "LogIn":
             raise
         message = error.message
         if (
             network_id
-            and (await visit.call_api("DELETE", f"{TOP}/networks/{network_id}")).status >= 300
+            and (await context.call_api("DELETE", f"{TOP}/networks/{network_id}")).status >= 300
         ):
             message += " The partially created network still exists."
-        return await networks(visit, message)
+        return await networks(context, message)
     return login.redirect(f"{PREFIX}/networks")
 
 
-async def _attach_to_router(visit: PageRequest, name: str, subnet_id: str, way: str) -> None:
+async def _attach_to_router(context: PageRequest, name: str, subnet_id: str, router_choice: str) -> None:
     """Attach a subnet to a router.
 
-    `way` is a router ID, or `new:` followed by the external network ID for a new router.
+    `router_choice` is a router ID, or `new:` followed by the external network ID for a new router.
     """
-    kind, _, outside = way.partition(":")
-    router_id = way
+    kind, _, external_id = router_choice.partition(":")
+    router_id = router_choice
     if kind == "new":
-        router_spec = {"name": name, "external_gateway_info": {"network_id": outside}}
-        router_id = (await call_api(visit, "POST", "/routers", {"router": router_spec}))["router"][
+        router_spec = {"name": name, "external_gateway_info": {"network_id": external_id}}
+        router_id = (await call_api(context, "POST", "/routers", {"router": router_spec}))["router"][
             "id"
         ]
     path = f"/routers/{quote(router_id, safe='')}/add_router_interface"
     try:
-        await call_api(visit, "PUT", path, {"subnet_id": subnet_id})
+        await call_api(context, "PUT", path, {"subnet_id": subnet_id})
     except RingstackError:
         if kind == "new":
-            await visit.call_api("DELETE", f"{TOP}/routers/{router_id}")
+            await context.call_api("DELETE", f"{TOP}/routers/{router_id}")
         raise
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Detach the selected networks from routers and delete them, after confirmation."""
-    chosen = visit.form.get("network", [])
-    if chosen and visit.field("sure") != "yes":
+    selected = context.form.get("network", [])
+    if selected and context.field("sure") != "yes":
         bodies = [
-            await call_api(visit, "GET", f"/networks/{quote(network_id, safe='')}")
-            for network_id in chosen
+            await call_api(context, "GET", f"/networks/{quote(network_id, safe='')}")
+            for network_id in selected
         ]
         items = [(body["network"]["id"], body["network"]["name"]) for body in bodies]
-        before = [
+        detach_commands = [
             f"openstack router remove port {shell(port['device_id'])} {port['id']}"
             for network_id, _ in items
-            for port in await _router_ports(visit, network_id)
+            for port in await _router_ports(context, network_id)
         ]
         return await show(
-            visit,
+            context,
             "confirm-delete.html",
             kind="network",
             items=items,
             plural="networks",
-            before=before,
+            before=detach_commands,
         )
-    await delete_each(chosen, lambda network_id: _delete_network(visit, quote(network_id, safe="")))
+    await delete_each(selected, lambda network_id: _delete_network(context, quote(network_id, safe="")))
     return login.redirect(f"{PREFIX}/networks")
 
 
-async def _router_ports(visit: PageRequest, network: str) -> list[dict[str, Any]]:
+async def _router_ports(context: PageRequest, network: str) -> list[dict[str, Any]]:
     """Return the router interface ports on a network."""
     query = f"/ports?network_id={network}&device_owner=network:router_interface"
-    return list((await call_api(visit, "GET", query))["ports"])
+    return list((await call_api(context, "GET", query))["ports"])
 
 
-async def _delete_network(visit: PageRequest, network: str) -> None:
-    for port in await _router_ports(visit, network):
+async def _delete_network(context: PageRequest, network: str) -> None:
+    for port in await _router_ports(context, network):
         path = f"/routers/{port['device_id']}/remove_router_interface"
-        await call_api(visit, "PUT", path, {"port_id": port["id"]})
-    await call_api(visit, "DELETE", f"/networks/{network}")
+        await call_api(context, "PUT", path, {"port_id": port["id"]})
+    await call_api(context, "DELETE", f"/networks/{network}")

@@ -17,17 +17,17 @@ from dashboard.request_context import PREFIX, PageRequest, delete_each
 OWNERS = {"network:router_interface": "router", "network:dhcp": "DHCP"}
 
 
-async def network(visit: PageRequest) -> Response:
+async def network(context: PageRequest) -> Response:
     """Render a network's subnets and ports."""
-    name = quote(visit.path_params["network"], safe="")
+    network_id = quote(context.path_params["network"], safe="")
     body, subnets, ports, servers = await asyncio.gather(
-        call_api(visit, "GET", f"/networks/{name}"),
-        call_api(visit, "GET", f"/subnets?network_id={name}"),
-        call_api(visit, "GET", f"/ports?network_id={name}"),
-        server_names(visit),
+        call_api(context, "GET", f"/networks/{network_id}"),
+        call_api(context, "GET", f"/subnets?network_id={network_id}"),
+        call_api(context, "GET", f"/ports?network_id={network_id}"),
+        server_names(context),
     )
     return await show(
-        visit,
+        context,
         "network.html",
         network=body["network"],
         subnets=subnets["subnets"],
@@ -37,56 +37,56 @@ async def network(visit: PageRequest) -> Response:
     )
 
 
-async def router(visit: PageRequest, message: str = "") -> Response:
+async def router(context: PageRequest, message: str = "") -> Response:
     """Render a router's external gateway and attached subnets."""
-    name = quote(visit.path_params["router"], safe="")
+    router_id = quote(context.path_params["router"], safe="")
     body, ports, subnets = await asyncio.gather(
-        call_api(visit, "GET", f"/routers/{name}"),
-        call_api(visit, "GET", f"/ports?device_id={name}"),
-        call_api(visit, "GET", "/subnets"),
+        call_api(context, "GET", f"/routers/{router_id}"),
+        call_api(context, "GET", f"/ports?device_id={router_id}"),
+        call_api(context, "GET", "/subnets"),
     )
     subnets_by_id = {subnet["id"]: subnet for subnet in subnets["subnets"]}
-    joined = [
+    interfaces = [
         (port["id"], address["ip_address"], subnets_by_id.get(address["subnet_id"]))
         for port in ports["ports"]
         if port["device_owner"] == "network:router_interface"
         for address in port["fixed_ips"]
     ]
-    inside = {subnet["id"] for _, _, subnet in joined if subnet}
-    project_id = visit.session.project_id
+    attached_ids = {subnet["id"] for _, _, subnet in interfaces if subnet}
+    project_id = context.session.project_id
     return await show(
-        visit,
+        context,
         "router.html",
         400 if message else 200,
         router=body["router"],
-        joined=joined,
+        joined=interfaces,
         others=[
             subnet
             for subnet in subnets_by_id.values()
-            if subnet["id"] not in inside and subnet["project_id"] == project_id
+            if subnet["id"] not in attached_ids and subnet["project_id"] == project_id
         ],
-        place=f"{PREFIX}/router/{name}",
+        place=f"{PREFIX}/router/{router_id}",
         message=message,
     )
 
 
-async def act(visit: PageRequest) -> Response:
+async def act(context: PageRequest) -> Response:
     """Add or remove router interfaces, or delete a router that has none left."""
-    action, name = visit.path_params["action"], quote(visit.path_params["router"], safe="")
+    action, router_id = context.path_params["action"], quote(context.path_params["router"], safe="")
 
     async def leave(port: str) -> Any:
         return await call_api(
-            visit, "PUT", f"/routers/{name}/remove_router_interface", {"port_id": port}
+            context, "PUT", f"/routers/{router_id}/remove_router_interface", {"port_id": port}
         )
 
     try:
         if action == "join":
-            body = {"subnet_id": visit.field("subnet")}
-            await call_api(visit, "PUT", f"/routers/{name}/add_router_interface", body)
+            body = {"subnet_id": context.field("subnet")}
+            await call_api(context, "PUT", f"/routers/{router_id}/add_router_interface", body)
         elif action == "leave":
-            await delete_each(visit.form.get("port", []), leave)
+            await delete_each(context.form.get("port", []), leave)
         elif action == "delete":
-            await call_api(visit, "DELETE", f"/routers/{name}")
+            await call_api(context, "DELETE", f"/routers/{router_id}")
             return login.redirect(f"{PREFIX}/networks/map")
         else:
             raise NotFound("BadAction", "Unknown action.")
@@ -95,5 +95,5 @@ async def act(visit: PageRequest) -> Response:
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await router(visit, error.message)
-    return login.redirect(f"{PREFIX}/router/{name}")
+        return await router(context, error.message)
+    return login.redirect(f"{PREFIX}/router/{router_id}")

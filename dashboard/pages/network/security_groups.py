@@ -40,8 +40,8 @@ def describe_rule(rule: Mapping[str, Any]) -> str:
     protocol = rule["protocol"]
     if protocol is not None and (first, last) == (None, None):
         return "Ping" if protocol in {"icmp", "ipv6-icmp", "icmpv6"} else f"All {protocol.upper()}"
-    for name, kind in KINDS.items():
-        if kind == (protocol, first) and first == last:
+    for name, preset in KINDS.items():
+        if preset == (protocol, first) and first == last:
             return name
     return f"{protocol.upper()} {first}" + (f" to {last}" if last not in {None, first} else "")
 
@@ -104,17 +104,17 @@ def _protocol_and_ports(form: Mapping[str, str]) -> tuple[str | None, int | None
     return preset.protocol, preset.port, preset.port
 
 
-async def groups(visit: PageRequest, message: str = "") -> Response:
+async def groups(context: PageRequest, message: str = "") -> Response:
     """Render the project's security groups with a summary of their ingress rules."""
-    project_id = visit.session.project_id
-    project_groups = (await call_api(visit, "GET", f"/security-groups?project_id={project_id}"))[
+    project_id = context.session.project_id
+    project_groups = (await call_api(context, "GET", f"/security-groups?project_id={project_id}"))[
         "security_groups"
     ]
     names = {group_info["id"]: group_info["name"] for group_info in project_groups}
-    page_groups, more = list_page(project_groups, visit.query.get("after", ""))
+    page_groups, more = list_page(project_groups, context.query.get("after", ""))
     rows = [(group_info, _describe_ingress(group_info, names)) for group_info in page_groups]
     status = 400 if message else 200
-    return await show(visit, "security-groups.html", status, rows=rows, more=more, message=message)
+    return await show(context, "security-groups.html", status, rows=rows, more=more, message=message)
 
 
 def _describe_ingress(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
@@ -122,28 +122,28 @@ def _describe_ingress(group: Mapping[str, Any], names: Mapping[str, str]) -> lis
     return sorted({f"{describe_rule(rule)} from {describe_remote(rule, names)}" for rule in rules})
 
 
-async def create_group(visit: PageRequest) -> Response:
+async def create_group(context: PageRequest) -> Response:
     """Create a security group with no ingress rules."""
     try:
-        group_spec = {"name": visit.field("name"), "description": ""}
-        created = await call_api(visit, "POST", "/security-groups", {"security_group": group_spec})
+        group_spec = {"name": context.field("name"), "description": ""}
+        created = await call_api(context, "POST", "/security-groups", {"security_group": group_spec})
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await groups(visit, error.message)
+        return await groups(context, error.message)
     return login.redirect(f"{PREFIX}/security-group/{created['security_group']['id']}")
 
 
-async def group(visit: PageRequest, message: str = "") -> Response:
+async def group(context: PageRequest, message: str = "") -> Response:
     """Render a security group's rules and servers."""
-    name = quote(visit.path_params["group"], safe="")
+    name = quote(context.path_params["group"], safe="")
     body, ports, servers = await asyncio.gather(
-        call_api(visit, "GET", f"/security-groups/{name}"),
-        call_api(visit, "GET", f"/ports?project_id={visit.session.project_id}"),
-        server_names(visit),
+        call_api(context, "GET", f"/security-groups/{name}"),
+        call_api(context, "GET", f"/ports?project_id={context.session.project_id}"),
+        server_names(context),
     )
     group_info = body["security_group"]
-    inside = {
+    member_ids = {
         port["device_id"] for port in ports["ports"] if group_info["id"] in port["security_groups"]
     }
     names = {group_info["id"]: group_info["name"]}
@@ -152,44 +152,44 @@ async def group(visit: PageRequest, message: str = "") -> Response:
         for rule in group_info["security_group_rules"]
     ]
     return await show(
-        visit,
+        context,
         "security-group.html",
         400 if message else 200,
         group=group_info,
         rules=sorted(rules, key=lambda row: (row[0]["direction"] == "egress", row[1:])),
-        inside={server_id: servers[server_id] for server_id in servers if server_id in inside},
-        others={server_id: servers[server_id] for server_id in servers if server_id not in inside},
+        inside={server_id: servers[server_id] for server_id in servers if server_id in member_ids},
+        others={server_id: servers[server_id] for server_id in servers if server_id not in member_ids},
         kinds=KINDS,
-        form={name: visit.field(name) for name in FIELDS},
+        form={name: context.field(name) for name in FIELDS},
         place=f"{PREFIX}/security-group/{name}",
         message=message,
     )
 
 
-async def act(visit: PageRequest) -> Response:
+async def act(context: PageRequest) -> Response:
     """Add or delete rules, or add servers to or remove them from the group."""
-    action, name = visit.path_params["action"], quote(visit.path_params["group"], safe="")
+    action, name = context.path_params["action"], quote(context.path_params["group"], safe="")
 
     async def end(rule: str) -> Any:
-        return await call_api(visit, "DELETE", f"/security-group-rules/{quote(rule, safe='')}")
+        return await call_api(context, "DELETE", f"/security-group-rules/{quote(rule, safe='')}")
 
     async def change(server: str, verb: str) -> None:
         path = f"{TOP}/servers/{quote(server, safe='')}/action"
-        body = {f"{verb}SecurityGroup": {"name": visit.path_params["group"]}}
-        raise_for_status(SERVICE, await visit.call_api("POST", path, body, headers=VERSION))
+        body = {f"{verb}SecurityGroup": {"name": context.path_params["group"]}}
+        raise_for_status(SERVICE, await context.call_api("POST", path, body, headers=VERSION))
 
     try:
         if action == "allow":
-            form = {field_name: visit.field(field_name) for field_name in FIELDS}
-            rule = rule_from_form(form, visit.path_params["group"])
-            await call_api(visit, "POST", "/security-group-rules", {"security_group_rule": rule})
+            form = {field_name: context.field(field_name) for field_name in FIELDS}
+            rule = rule_from_form(form, context.path_params["group"])
+            await call_api(context, "POST", "/security-group-rules", {"security_group_rule": rule})
         elif action == "forbid":
-            await delete_each(visit.form.get("rule", []), end)
+            await delete_each(context.form.get("rule", []), end)
         elif action == "guard":
-            await change(visit.field("server"), "add")
+            await change(context.field("server"), "add")
         elif action == "release":
             await delete_each(
-                visit.form.get("server", []), lambda server_id: change(server_id, "remove")
+                context.form.get("server", []), lambda server_id: change(server_id, "remove")
             )
         else:
             raise NotFound("BadAction", "Unknown action.")
@@ -198,24 +198,24 @@ async def act(visit: PageRequest) -> Response:
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await group(visit, error.message)
+        return await group(context, error.message)
     return login.redirect(f"{PREFIX}/security-group/{name}")
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Delete the selected security groups after a confirmation."""
-    chosen = visit.form.get("group", [])
-    if chosen and visit.field("sure") != "yes":
+    selected = context.form.get("group", [])
+    if selected and context.field("sure") != "yes":
         bodies = [
-            await call_api(visit, "GET", f"/security-groups/{quote(group_id, safe='')}")
-            for group_id in chosen
+            await call_api(context, "GET", f"/security-groups/{quote(group_id, safe='')}")
+            for group_id in selected
         ]
         items = [(body["security_group"]["id"], body["security_group"]["name"]) for body in bodies]
         return await show(
-            visit, "confirm-delete.html", kind="group", items=items, plural="security-groups"
+            context, "confirm-delete.html", kind="group", items=items, plural="security-groups"
         )
     await delete_each(
-        chosen,
-        lambda group_id: call_api(visit, "DELETE", f"/security-groups/{quote(group_id, safe='')}"),
+        selected,
+        lambda group_id: call_api(context, "DELETE", f"/security-groups/{quote(group_id, safe='')}"),
     )
     return login.redirect(f"{PREFIX}/security-groups")

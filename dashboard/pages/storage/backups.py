@@ -15,17 +15,17 @@ from dashboard.request_context import PREFIX, PageRequest, delete_each
 TRANSIENT_STATES = {"creating", "restoring", "deleting"}
 
 
-async def backups(visit: PageRequest, message: str = "") -> Response:
+async def backups(context: PageRequest, message: str = "") -> Response:
     """Render the backups and the volumes that can be backed up."""
-    params = {"limit": str(ROWS_MAX), "marker": visit.query.get("after", "")}
+    params = {"limit": str(ROWS_MAX), "marker": context.query.get("after", "")}
     query = urlencode({name: value for name, value in params.items() if value})
     listing, volumes = await asyncio.gather(
-        call_api(visit, "GET", f"/backups/detail?{query}"),
-        call_api(visit, "GET", "/volumes?limit=1000"),
+        call_api(context, "GET", f"/backups/detail?{query}"),
+        call_api(context, "GET", "/volumes?limit=1000"),
     )
     rows = listing["backups"]
     return await show(
-        visit,
+        context,
         "backups.html",
         400 if message else 200,
         rows=rows,
@@ -36,53 +36,53 @@ async def backups(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def create_backup(visit: PageRequest) -> Response:
+async def create_backup(context: PageRequest) -> Response:
     """Create a full or incremental backup of a volume, even if it is in use."""
     backup_spec = {
-        "volume_id": visit.field("volume"),
-        "name": visit.field("name"),
-        "incremental": bool(visit.field("incremental")),
+        "volume_id": context.field("volume"),
+        "name": context.field("name"),
+        "incremental": bool(context.field("incremental")),
         "force": True,
     }
-    return await _call_or_show_error(visit, "/backups", {"backup": backup_spec})
+    return await _call_or_show_error(context, "/backups", {"backup": backup_spec})
 
 
-async def restore(visit: PageRequest) -> Response:
+async def restore(context: PageRequest) -> Response:
     """Restore a backup to a new volume."""
-    path = f"/backups/{quote(visit.path_params['backup'], safe='')}/restore"
+    path = f"/backups/{quote(context.path_params['backup'], safe='')}/restore"
     return await _call_or_show_error(
-        visit, path, {"restore": {"name": visit.field("name") or None}}
+        context, path, {"restore": {"name": context.field("name") or None}}
     )
 
 
 async def _call_or_show_error(
-    visit: PageRequest, path: str, body: dict[str, dict[str, object]]
+    context: PageRequest, path: str, body: dict[str, dict[str, object]]
 ) -> Response:
     try:
-        await call_api(visit, "POST", path, body)
+        await call_api(context, "POST", path, body)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await backups(visit, error.message)
+        return await backups(context, error.message)
     return login.redirect(f"{PREFIX}/backups")
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Delete the selected backups after a confirmation."""
-    chosen = visit.form.get("backup", [])
-    if chosen and visit.field("sure") != "yes":
+    selected = context.form.get("backup", [])
+    if selected and context.field("sure") != "yes":
         bodies = [
-            await call_api(visit, "GET", f"/backups/{quote(backup_id, safe='')}")
-            for backup_id in chosen
+            await call_api(context, "GET", f"/backups/{quote(backup_id, safe='')}")
+            for backup_id in selected
         ]
         items = [
             (body["backup"]["id"], body["backup"]["name"] or body["backup"]["id"])
             for body in bodies
         ]
         return await show(
-            visit, "confirm-delete.html", kind="backup", items=items, plural="backups"
+            context, "confirm-delete.html", kind="backup", items=items, plural="backups"
         )
     await delete_each(
-        chosen, lambda backup_id: call_api(visit, "DELETE", f"/backups/{quote(backup_id, safe='')}")
+        selected, lambda backup_id: call_api(context, "DELETE", f"/backups/{quote(backup_id, safe='')}")
     )
     return login.redirect(f"{PREFIX}/backups")

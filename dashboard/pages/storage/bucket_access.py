@@ -26,49 +26,49 @@ TEMPLATES = {
 }
 
 
-async def bucket_access(visit: PageRequest, text: str | None = None, message: str = "") -> Response:
+async def bucket_access(context: PageRequest, text: str | None = None, message: str = "") -> Response:
     """Render a bucket's effective permissions.
 
     `text` is a rejected policy to show again, and `message` is the reason for the rejection.
     """
-    bucket = await bucket_of(visit)
+    bucket = await bucket_of(context)
     policy, acl, block, ownership, container, projects = await asyncio.gather(
         _policy(bucket),
         bucket.request("GET", query={"acl": ""}),
         bucket.configuration("publicAccessBlock"),
         bucket.configuration("ownershipControls"),
-        visit.objects("HEAD", bucket.name),
-        projects_of(visit, visit.session),
+        context.objects("HEAD", bucket.name),
+        projects_of(context, context.session),
     )
-    switches = (
+    block_settings = (
         frozenset(part.name for part in block.parts if part.text == "true")
         if block
         else frozenset()
     )
-    lists = (
+    swift_acls = (
         container.headers.get("x-container-read", ""),
         container.headers.get("x-container-write", ""),
     )
-    rules = Rules(policy, _grants(parse(acl.body)), *lists, switches)
+    rules = Rules(policy, _grants(parse(acl.body)), *swift_acls, block_settings)
     names = {project["id"]: project["name"] for project in projects}
     lines = permissions.lines_of(rules, bucket.name, names)
     try:
-        drafted = "" if text is not None else _drafted(visit, bucket.name, policy, names)
+        drafted = "" if text is not None else _drafted(context, bucket.name, policy, names)
     except Refused as error:
         drafted, message = "", error.message
     return await show(
-        visit,
+        context,
         "bucket-access.html",
         400 if message else 200,
         projects=projects,
         bucket=bucket.name,
         place=bucket_url(bucket.name),
         lines=lines,
-        summary=permissions.summary(lines, visit.session.project_name),
-        is_blocked=switches == frozenset(SWITCHES),
-        refuses_public="BlockPublicPolicy" in switches,
+        summary=permissions.summary(lines, context.session.project_name),
+        is_blocked=block_settings == frozenset(SWITCHES),
+        refuses_public="BlockPublicPolicy" in block_settings,
         has_lists=ownership is None or ownership.at("Rule", "ObjectOwnership") != ENFORCED,
-        ignores_lists="IgnorePublicAcls" in switches,
+        ignores_lists="IgnorePublicAcls" in block_settings,
         policy=text if text is not None else drafted or policy,
         is_drafted=bool(drafted),
         message=message,
@@ -103,7 +103,7 @@ def _grants(acl: Element) -> list[tuple[str, str]]:
     return grants
 
 
-def _drafted(visit: PageRequest, bucket: str, policy: str, names: dict[str, str]) -> str:
+def _drafted(context: PageRequest, bucket: str, policy: str, names: dict[str, str]) -> str:
     """Return a draft policy with the selected template's statement added.
 
     Return "" if no template is selected.
@@ -111,24 +111,24 @@ def _drafted(visit: PageRequest, bucket: str, policy: str, names: dict[str, str]
     Raises:
         Refused: The project field is missing or does not suit the template.
     """
-    template, below = visit.query.get("template", ""), visit.query.get("below", "")
+    template, prefix = context.query.get("template", ""), context.query.get("below", "")
     if template not in TEMPLATES:
         return ""
     if template == "public":
-        if visit.query.get("project", "").strip():
+        if context.query.get("project", "").strip():
             text = (
                 "This template makes the bucket public. To give access to one project only, "
                 "choose another template. Otherwise, clear the project."
             )
             raise Refused("UnusedProject", text)
-        return permissions.with_statement(policy, permissions.public_read(bucket, below))
-    name_or_id = visit.query.get("project", "").strip()
+        return permissions.with_statement(policy, permissions.public_read(bucket, prefix))
+    name_or_id = context.query.get("project", "").strip()
     project = next(
         (project_id for project_id, name in names.items() if name == name_or_id), name_or_id
     )
     if not project:
         raise Refused("NoProject", "Enter the other project's ID, or its name if you are a member.")
-    objects = f"{ARN}{bucket}/{literal(below)}*"
+    objects = f"{ARN}{bucket}/{literal(prefix)}*"
     allowed: dict[str, Any] = {"Effect": "Allow", "Principal": {"AWS": project}}
     if template == "inbox":
         allowed |= {"Action": "s3:PutObject", "Resource": objects}
@@ -143,7 +143,7 @@ def _drafted(visit: PageRequest, bucket: str, policy: str, names: dict[str, str]
 # -- Actions --------------------------------------------------------------------------------------
 
 
-async def change(visit: PageRequest) -> Response:
+async def change(context: PageRequest) -> Response:
     """Handle a change to the policy, public access block or object ownership."""
     actions = {
         "open": _open,
@@ -152,23 +152,23 @@ async def change(visit: PageRequest) -> Response:
         "unblock": _unblock,
         "own": _set_object_ownership,
     }
-    name, bucket = visit.path_params["action"], await bucket_of(visit)
+    name, bucket = context.path_params["action"], await bucket_of(context)
     if name == "policy":
-        return await _save(visit, bucket)
+        return await _save(context, bucket)
     action = actions.get(name)
     if action is None:
         raise NotFound("NoPage", "Unknown action.")
-    question = await action(visit, bucket)
-    return question or login.redirect(f"{bucket_url(bucket.name)}/access")
+    confirmation = await action(context, bucket)
+    return confirmation or login.redirect(f"{bucket_url(bucket.name)}/access")
 
 
-async def _save(visit: PageRequest, bucket: Bucket) -> Response:
+async def _save(context: PageRequest, bucket: Bucket) -> Response:
     """Save the policy, or show the API's validation error with its line number."""
-    text = visit.field("policy").replace("\r\n", "\n")
+    text = context.field("policy").replace("\r\n", "\n")
     try:
         await _set(bucket, text if text.strip() else "")
     except Refused as error:
-        return await bucket_access(visit, text, error.message + line_of(text, error.message))
+        return await bucket_access(context, text, error.message + line_of(text, error.message))
     return login.redirect(f"{bucket_url(bucket.name)}/access")
 
 
@@ -188,19 +188,19 @@ def line_of(text: str, message: str) -> str:
     except (ValueError, RecursionError):
         return ""
     bad_value = message.rpartition(": ")[2]
-    at = text.find(f'"{bad_value}"')
-    return f" (line {text.count(chr(10), 0, at) + 1})" if at >= 0 else ""
+    position = text.find(f'"{bad_value}"')
+    return f" (line {text.count(chr(10), 0, position) + 1})" if position >= 0 else ""
 
 
-async def _open(visit: PageRequest, bucket: Bucket) -> Response | None:
+async def _open(context: PageRequest, bucket: Bucket) -> Response | None:
     """Make a prefix publicly readable, after a confirmation with the object count."""
-    below = visit.field("below")
-    if visit.field("sure") != "yes":
-        count = await count_of(visit, bucket.name, below)
-        where = f"objects with the prefix “{below}”" if below else f"all objects in {bucket.name}"
+    prefix = context.field("below")
+    if context.field("sure") != "yes":
+        count = await count_of(context, bucket.name, prefix)
+        description = f"objects with the prefix “{prefix}”" if prefix else f"all objects in {bucket.name}"
         return await confirm(
-            visit,
-            f"Allow public read access to {where}?",
+            context,
+            f"Allow public read access to {description}?",
             f"This affects {count} and all objects added later. They will be readable "
             "without authentication, "
             "and downloaded copies cannot be revoked.",
@@ -210,31 +210,31 @@ async def _open(visit: PageRequest, bucket: Bucket) -> Response | None:
     await bucket.claim()
     policy = await _policy(bucket)
     await _set(
-        bucket, permissions.with_statement(policy, permissions.public_read(bucket.name, below))
+        bucket, permissions.with_statement(policy, permissions.public_read(bucket.name, prefix))
     )
     return None
 
 
-async def _close(visit: PageRequest, bucket: Bucket) -> None:
+async def _close(context: PageRequest, bucket: Bucket) -> None:
     """Remove one statement from the policy."""
     policy = await _policy(bucket)
     if policy:
-        await _set(bucket, permissions.without_statement(policy, visit.field("statement")))
+        await _set(bucket, permissions.without_statement(policy, context.field("statement")))
 
 
-async def _block(visit: PageRequest, bucket: Bucket) -> None:
+async def _block(context: PageRequest, bucket: Bucket) -> None:
     """Enable all public access block settings, covering policies, S3 and Swift ACLs."""
-    del visit
-    switches = (element(name, "true") for name in SWITCHES)
+    del context
+    block_settings = (element(name, "true") for name in SWITCHES)
     await bucket.configure(
-        "publicAccessBlock", element("PublicAccessBlockConfiguration", *switches)
+        "publicAccessBlock", element("PublicAccessBlockConfiguration", *block_settings)
     )
 
 
-async def _unblock(visit: PageRequest, bucket: Bucket) -> Response | None:
-    if visit.field("sure") != "yes":
+async def _unblock(context: PageRequest, bucket: Bucket) -> Response | None:
+    if context.field("sure") != "yes":
         return await confirm(
-            visit,
+            context,
             f"Allow public access to {bucket.name} again?",
             "Public grants in the bucket policy and ACLs take effect again immediately.",
             "Allow public access",
@@ -244,8 +244,8 @@ async def _unblock(visit: PageRequest, bucket: Bucket) -> Response | None:
     return None
 
 
-async def _set_object_ownership(visit: PageRequest, bucket: Bucket) -> None:
+async def _set_object_ownership(context: PageRequest, bucket: Bucket) -> None:
     """Enable or disable ACLs through the bucket's object ownership setting."""
-    setting = "ObjectWriter" if visit.field("lists") else ENFORCED
+    setting = "ObjectWriter" if context.field("lists") else ENFORCED
     rule = element("Rule", element("ObjectOwnership", setting))
     await bucket.configure("ownershipControls", element("OwnershipControls", rule))

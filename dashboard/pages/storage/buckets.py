@@ -63,11 +63,11 @@ BEGINNING_BYTES = 8192  # Length of a text preview.
 # -- Buckets --------------------------------------------------------------------------------------
 
 
-async def buckets(visit: PageRequest, message: str = "", name: str = "") -> Response:
+async def buckets(context: PageRequest, message: str = "", name: str = "") -> Response:
     """Render the buckets and their sizes, using one listing request."""
-    after = visit.query.get("after", "")
+    after = context.query.get("after", "")
     query = {"format": "json", "limit": str(ROWS_MAX + 1), "marker": after}
-    reply = await visit.objects("GET", query=query)
+    reply = await context.objects("GET", query=query)
     rows = reply.body or []
     totals = {
         "objects": int(reply.headers.get("x-account-object-count", 0)),
@@ -76,7 +76,7 @@ async def buckets(visit: PageRequest, message: str = "", name: str = "") -> Resp
     }
     more = rows[ROWS_MAX - 1]["name"] if len(rows) > ROWS_MAX else ""
     return await show(
-        visit,
+        context,
         "buckets.html",
         400 if message else 200,
         rows=rows[:ROWS_MAX],
@@ -87,18 +87,18 @@ async def buckets(visit: PageRequest, message: str = "", name: str = "") -> Resp
     )
 
 
-async def create_bucket(visit: PageRequest) -> Response:
+async def create_bucket(context: PageRequest) -> Response:
     """Create a bucket with a globally visible name, or show the error by the form."""
-    name = visit.field("name").strip()
+    name = context.field("name").strip()
     if NAME.fullmatch(name) is None:
         message = "Bucket names must be 3 to 63 lowercase letters, digits, dots and hyphens."
-        return await buckets(visit, message, name)
+        return await buckets(context, message, name)
     try:
-        await Bucket(visit, await account_of(visit), name).request("PUT")
+        await Bucket(context, await account_of(context), name).request("PUT")
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await buckets(visit, error.message, name)
+        return await buckets(context, error.message, name)
     return login.redirect(bucket_url(name))
 
 
@@ -108,11 +108,11 @@ def bucket_url(bucket: str, prefix: str = "") -> str:
     return f"{PREFIX}/bucket/{quote(bucket, safe='')}{query}"
 
 
-async def delete_bucket(visit: PageRequest) -> Response:
+async def delete_bucket(context: PageRequest) -> Response:
     """Delete an empty bucket without confirmation, or raise Refused if not empty."""
-    bucket = visit.path_params["bucket"]
+    bucket = context.path_params["bucket"]
     try:
-        await visit.objects("DELETE", bucket)
+        await context.objects("DELETE", bucket)
     except Refused as error:
         if error.code != "409":
             raise
@@ -136,23 +136,23 @@ class Row(NamedTuple):
     changed: str = ""
 
 
-async def bucket(visit: PageRequest) -> Response:
-    """Render a folder, 100 rows per page. The `begins` parameter filters by prefix."""
-    name = visit.path_params["bucket"]
-    prefix = visit.query.get("prefix") or unquote(visit.query.get("in", ""))
-    begins, after = visit.query.get("begins", ""), visit.query.get("after", "")
+async def bucket(context: PageRequest) -> Response:
+    """Render a folder, 100 rows per page. The `name_filter` parameter filters by prefix."""
+    name = context.path_params["bucket"]
+    prefix = context.query.get("prefix") or unquote(context.query.get("in", ""))
+    name_filter, after = context.query.get("begins", ""), context.query.get("after", "")
     query = {"format": "json", "delimiter": "/", "limit": str(ROWS_MAX + 1)}
-    query |= {"prefix": prefix + begins, "marker": after}
-    reply = await visit.objects("GET", name, query=query)
+    query |= {"prefix": prefix + name_filter, "marker": after}
+    reply = await context.objects("GET", name, query=query)
     rows = [_row(entry, prefix) for entry in reply.body or []]
     return await show(
-        visit,
+        context,
         "bucket.html",
         bucket=name,
         keeps_versions=reply.headers.get("x-versions-enabled") == "True",
         prefix_in=prefix,
-        begins=begins,
-        site=visit.object_site,
+        begins=name_filter,
+        site=context.object_site,
         rows=rows[:ROWS_MAX],
         more=rows[ROWS_MAX - 1].name if len(rows) > ROWS_MAX else "",
         path=path_to(name, prefix),
@@ -173,32 +173,32 @@ def path_to(bucket: str, prefix: str) -> list[tuple[str, str]]:
     steps: list[tuple[str, str]] = []
     folder = prefix[: prefix.rfind("/") + 1]
     while folder and len(steps) < FOLDERS_MAX:
-        above = folder[: folder[:-1].rfind("/") + 1]
-        steps.append((folder[len(above) : -1] or "/", bucket_url(bucket, folder)))
-        folder = above
+        parent = folder[: folder[:-1].rfind("/") + 1]
+        steps.append((folder[len(parent) : -1] or "/", bucket_url(bucket, folder)))
+        folder = parent
     return [(bucket, bucket_url(bucket)), *reversed(steps)]
 
 
-def name_in(visit: PageRequest) -> str:
+def name_in(context: PageRequest) -> str:
     """Return the object name in the request, or raise NotFound."""
-    names = [*visit.names("name"), visit.query.get("name", "")]
+    names = [*context.names("name"), context.query.get("name", "")]
     if not names[0]:
         raise NotFound("NoPage", "No object was specified.")
     return names[0]
 
 
-async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> Response:
+async def object_detail(context: PageRequest, link: str = "", lifetime: str = "") -> Response:
     """Render an object's details and actions, or a deleted object's versions."""
-    bucket, name = visit.path_params["bucket"], name_in(visit)
-    account, reachable = await _account(visit), is_reachable(name)
+    bucket, name = context.path_params["bucket"], name_in(context)
+    account, reachable = await _account(context), is_reachable(name)
     headers, versions = await asyncio.gather(
-        _head(visit, bucket, name), _versions(visit, account, bucket, name)
+        _head(context, bucket, name), _versions(context, account, bucket, name)
     )
     if headers is None and not versions.rows:
         raise NotFound("NoObject", f"The object was not found in {bucket}.")
-    facts = _object_properties(headers or {})
+    properties = _object_properties(headers or {})
     if account is not None and headers is not None and versions.is_versioned:
-        facts |= await _lock_properties(visit, Bucket(visit, account, bucket), name)
+        properties |= await _lock_properties(context, Bucket(context, account, bucket), name)
     meta = "x-object-meta-"
     user_metadata = {
         key.removeprefix(meta): value
@@ -207,10 +207,10 @@ async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> R
     }
     preview = None
     if account is not None and headers is not None and reachable:
-        preview = await _preview(visit, account, name, headers)
+        preview = await _preview(context, account, name, headers)
     folder = name[: name.rstrip("/").rfind("/") + 1]
     return await show(
-        visit,
+        context,
         "object.html",
         bucket=bucket,
         name=name,
@@ -218,14 +218,14 @@ async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> R
         path=path_to(bucket, folder),
         place=bucket_url(bucket),
         object_exists=headers is not None,
-        facts=facts,
+        facts=properties,
         own=user_metadata,
         preview=preview,
         reachable=reachable,
         has_key=account is not None,
         lifetimes=LIFETIMES_S,
         link=link,
-        life=life,
+        life=lifetime,
         versions=versions,
     )
 
@@ -243,26 +243,26 @@ class Preview(NamedTuple):
 
 
 async def _preview(
-    visit: PageRequest, account: Account, name: str, headers: dict[str, str]
+    context: PageRequest, account: Account, name: str, headers: dict[str, str]
 ) -> Preview | None:
     """Return a preview, or None if the type is unsupported or the read is denied.
 
     Markup is shown as source text.
     """
-    bucket, size = visit.path_params["bucket"], int(headers.get("content-length", 0))
-    kind = headers.get("content-type", "").partition(";")[0].strip().lower()
-    element = next((tag for tag, kinds in ELEMENTS.items() if kinds.fullmatch(kind)), None)
+    bucket, size = context.path_params["bucket"], int(headers.get("content-length", 0))
+    content_type = headers.get("content-type", "").partition(";")[0].strip().lower()
+    element = next((tag for tag, pattern in ELEMENTS.items() if pattern.fullmatch(content_type)), None)
     if element is None or not size:
         return None
     if element != "pre":
         # Pin the checked type, in case the stored type has parameters or changes.
-        judged = {"response-content-type": kind}
-        return Preview(element, _link(visit, account, bucket, name, DOWNLOAD_S, judged))
+        type_override = {"response-content-type": content_type}
+        return Preview(element, _link(context, account, bucket, name, DOWNLOAD_S, type_override))
     if "content-encoding" in headers:
         return None
     range_header = {"Range": f"bytes=0-{BEGINNING_BYTES - 1}"}
     try:
-        reply = await Bucket(visit, account, bucket).request("GET", name, headers=range_header)
+        reply = await Bucket(context, account, bucket).request("GET", name, headers=range_header)
     except Refused:
         return None
     # Still render the page, whose details help to diagnose unreadable data.
@@ -271,31 +271,31 @@ async def _preview(
     return Preview(element, reply.body.decode(errors="replace"), size > BEGINNING_BYTES)
 
 
-async def _account(visit: PageRequest) -> Account | None:
+async def _account(context: PageRequest) -> Account | None:
     """Return the user's S3 account, or None if no key exists or can be created.
 
     A user without a key can still browse.
     """
     try:
-        return await account_of(visit)
+        return await account_of(context)
     except Refused as error:
         if error.code != "NoKey":
             raise
         return None
 
 
-async def _versions(visit: PageRequest, account: Account | None, bucket: str, name: str) -> Page:
+async def _versions(context: PageRequest, account: Account | None, bucket: str, name: str) -> Page:
     if account is None:
         return Page([])
     return await object_versions(
-        Bucket(visit, account, bucket), name, visit.query.get("before", "")
+        Bucket(context, account, bucket), name, context.query.get("before", "")
     )
 
 
-async def _head(visit: PageRequest, bucket: str, name: str) -> dict[str, str] | None:
+async def _head(context: PageRequest, bucket: str, name: str) -> dict[str, str] | None:
     """Return an object's headers, or None if it does not exist."""
     try:
-        return (await visit.objects("HEAD", bucket, name)).headers
+        return (await context.objects("HEAD", bucket, name)).headers
     except NotFound:
         return None
 
@@ -311,7 +311,7 @@ def _object_properties(headers: dict[str, str]) -> dict[str, str]:
     }
 
 
-async def _lock_properties(visit: PageRequest, bucket: Bucket, name: str) -> dict[str, str]:
+async def _lock_properties(context: PageRequest, bucket: Bucket, name: str) -> dict[str, str]:
     """Return the latest version's retention and legal hold for display.
 
     The result is empty if the object can only be read with its own encryption key.
@@ -320,97 +320,97 @@ async def _lock_properties(visit: PageRequest, bucket: Bucket, name: str) -> dic
         headers = (await bucket.request("HEAD", name)).headers
     except Refused:
         return {}
-    facts = {}
+    properties = {}
     until = headers.get("x-amz-object-lock-retain-until-date", "")
-    if until > dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1e6, dt.UTC).isoformat():
-        facts["Retained until"] = f"{until[:10]} ({headers['x-amz-object-lock-mode'].lower()})"
+    if until > dt.datetime.fromtimestamp(context.site.env.wall_us() / 1e6, dt.UTC).isoformat():
+        properties["Retained until"] = f"{until[:10]} ({headers['x-amz-object-lock-mode'].lower()})"
     if headers.get("x-amz-object-lock-legal-hold") == "ON":
-        facts["Legal hold"] = "on"
-    return facts
+        properties["Legal hold"] = "on"
+    return properties
 
 
-async def download(visit: PageRequest) -> Response:
+async def download(context: PageRequest) -> Response:
     """Redirect to a presigned URL that downloads the object or one of its versions."""
-    name = name_in(visit)
+    name = name_in(context)
     file = quote(name.rstrip("/").rpartition("/")[2])
-    saved = {"response-content-disposition": f"attachment; filename*=UTF-8''{file}"}
-    if version_id := visit.query.get("id"):
-        saved["versionId"] = version_id
-    account = await account_of(visit)
+    query = {"response-content-disposition": f"attachment; filename*=UTF-8''{file}"}
+    if version_id := context.query.get("id"):
+        query["versionId"] = version_id
+    account = await account_of(context)
     return login.redirect(
-        _link(visit, account, visit.path_params["bucket"], name, DOWNLOAD_S, saved)
+        _link(context, account, context.path_params["bucket"], name, DOWNLOAD_S, query)
     )
 
 
-async def share(visit: PageRequest) -> Response:
+async def share(context: PageRequest) -> Response:
     """Create and show a presigned URL that grants temporary read access."""
-    life = visit.field("life")
-    if life not in LIFETIMES_S:
+    lifetime = context.field("life")
+    if lifetime not in LIFETIMES_S:
         raise Refused("BadLife", "A link must be valid for an hour, a day or a week.")
-    account, name = await account_of(visit), name_in(visit)
-    link = _link(visit, account, visit.path_params["bucket"], name, LIFETIMES_S[life])
-    return await object_detail(visit, link, life)
+    account, name = await account_of(context), name_in(context)
+    link = _link(context, account, context.path_params["bucket"], name, LIFETIMES_S[lifetime])
+    return await object_detail(context, link, lifetime)
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Delete the selected objects and folders recursively, after a confirmation.
 
     Each request deletes about 1,000 objects and returns a page that continues.
     """
     bucket, objects, folders = (
-        visit.path_params["bucket"],
-        visit.names("object"),
-        visit.names("folder"),
+        context.path_params["bucket"],
+        context.names("object"),
+        context.names("folder"),
     )
-    prefix = "".join(visit.names("prefix"))
-    chosen = [("object", name) for name in objects] + [("folder", name) for name in folders]
-    if not chosen:
+    prefix = "".join(context.names("prefix"))
+    selected = [("object", name) for name in objects] + [("folder", name) for name in folders]
+    if not selected:
         return login.redirect(bucket_url(bucket, prefix))
-    page_context: dict[str, Any] = {
+    template_vars: dict[str, Any] = {
         "bucket": bucket,
         "prefix_in": prefix,
         "path": path_to(bucket, prefix),
         "place": bucket_url(bucket),
     }
-    if visit.field("sure") != "yes":
-        versioning = await (await bucket_of(visit)).configuration("versioning")
+    if context.field("sure") != "yes":
+        versioning = await (await bucket_of(context)).configuration("versioning")
         keeps_versions = versioning is not None and versioning.at("Status") == "Enabled"
         return await show(
-            visit,
+            context,
             "delete.html",
             keeps_versions=keeps_versions,
-            chosen=chosen,
+            chosen=selected,
             done=0,
             after="",
-            **page_context,
+            **template_vars,
         )
-    names, after = list(objects), "".join(visit.names("after"))
-    while folders and (room := DELETE_BATCH_SIZE - len(names)) > 0:
-        query = {"format": "json", "prefix": folders[0], "limit": str(room), "marker": after}
-        listed = (await visit.objects("GET", bucket, query=query)).body or []
+    names, after = list(objects), "".join(context.names("after"))
+    while folders and (limit := DELETE_BATCH_SIZE - len(names)) > 0:
+        query = {"format": "json", "prefix": folders[0], "limit": str(limit), "marker": after}
+        listed = (await context.objects("GET", bucket, query=query)).body or []
         names += [entry["name"] for entry in listed]
-        folders, after = (folders, names[-1]) if len(listed) == room else (folders[1:], "")
+        folders, after = (folders, names[-1]) if len(listed) == limit else (folders[1:], "")
     if names:
-        await _delete_all(visit, bucket, names)
+        await _delete_all(context, bucket, names)
     if not folders:
         return login.redirect(bucket_url(bucket, prefix))
-    before = visit.field("done")
+    before = context.field("done")
     done = len(names) + (int(before) if re.fullmatch(r"[0-9]{1,12}", before) else 0)
-    left = [("folder", name) for name in folders]
+    remaining = [("folder", name) for name in folders]
     return await show(
-        visit,
+        context,
         "delete.html",
         keeps_versions=False,
-        chosen=left,
+        chosen=remaining,
         done=done,
         after=after,
-        **page_context,
+        **template_vars,
     )
 
 
-async def _delete_all(visit: PageRequest, bucket: str, names: list[str]) -> None:
+async def _delete_all(context: PageRequest, bucket: str, names: list[str]) -> None:
     lines = "\n".join(f"{quote(bucket)}/{quote(name)}" for name in names)
-    reply = await visit.objects(
+    reply = await context.objects(
         "POST",
         query={"bulk-delete": ""},
         headers={"Content-Type": "text/plain"},
@@ -423,16 +423,16 @@ async def _delete_all(visit: PageRequest, bucket: str, names: list[str]) -> None
         raise Refused("NotDeleted", f"{unquote(name)} was not deleted ({reason}){more}.")
 
 
-async def count_of(visit: PageRequest, bucket: str, prefix: str) -> str:
+async def count_of(context: PageRequest, bucket: str, prefix: str) -> str:
     """Describe the number of objects under a prefix, counting at most 1,000.
 
     An empty prefix gives the bucket's full count.
     """
     if not prefix:
-        count = int((await visit.objects("HEAD", bucket)).headers["x-container-object-count"])
+        count = int((await context.objects("HEAD", bucket)).headers["x-container-object-count"])
     else:
         query = {"format": "json", "prefix": prefix, "limit": str(COUNTED_MAX)}
-        count = len((await visit.objects("GET", bucket, query=query)).body or [])
+        count = len((await context.objects("GET", bucket, query=query)).body or [])
         if count == COUNTED_MAX:
             return f"more than {COUNTED_MAX - 1:,} objects"
     return f"{count:,} object{'s' * (count != 1)}"
@@ -449,29 +449,29 @@ class PresignRequest(msgspec.Struct):
     query: dict[str, str] = {}
 
 
-async def sign(visit: PageRequest) -> Response:
+async def sign(context: PageRequest) -> Response:
     """Return a JSON list of presigned upload URLs for a list of `PresignRequest`.
 
     Raises:
         Refused: The list is malformed, too long, or contains a request that is not an upload step.
     """
     try:
-        raw = await visit.request.body.read_all(256 * 1024)
+        raw = await context.request.body.read_all(256 * 1024)
         presign_requests = msgspec.json.decode(raw, type=list[PresignRequest])
     except msgspec.MsgspecError as error:
         raise Refused("BadRequest", f"Invalid upload list: {error}") from None
     if len(presign_requests) > SIGNED_MAX or any(not _is_upload(item) for item in presign_requests):
         raise Refused("BadRequest", "Only uploads can be signed, at most 100 per request.")
-    account, bucket = await account_of(visit), visit.path_params["bucket"]
+    account, bucket = await account_of(context), context.path_params["bucket"]
     urls = [
         signed_url(
             account,
             item.method,
-            visit.object_site,
+            context.object_site,
             path_of(bucket, item.name),
-            query=item.query | {FOR_ORIGIN: visit.request.site},
+            query=item.query | {FOR_ORIGIN: context.request.site},
             life_s=PARTS_S if "uploadId" in item.query else DOWNLOAD_S,
-            now_us=visit.site.env.wall_us(),
+            now_us=context.site.env.wall_us(),
         )
         for item in presign_requests
     ]
@@ -484,7 +484,7 @@ def _is_upload(item: PresignRequest) -> bool:
 
 
 def _link(
-    visit: PageRequest,
+    context: PageRequest,
     account: Account,
     bucket: str,
     name: str,
@@ -494,9 +494,9 @@ def _link(
     return signed_url(
         account,
         "GET",
-        visit.object_site,
+        context.object_site,
         path_of(bucket, name),
         query=query or {},
         life_s=life_s,
-        now_us=visit.site.env.wall_us(),
+        now_us=context.site.env.wall_us(),
     )

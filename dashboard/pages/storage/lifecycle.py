@@ -37,16 +37,16 @@ class Rule(NamedTuple):
     is_on: bool
 
 
-async def lifecycle(visit: PageRequest, message: str = "") -> Response:
+async def lifecycle(context: PageRequest, message: str = "") -> Response:
     """Render the rules and the form to add one, keeping its values after an error."""
-    bucket = await bucket_of(visit)
+    bucket = await bucket_of(context)
     config, versioning = await asyncio.gather(
         bucket.configuration("lifecycle"), bucket.configuration("versioning")
     )
-    form = {name: visit.field(name) if message else "" for name in FIELDS}
+    form = {name: context.field(name) if message else "" for name in FIELDS}
     example = example_of(form if message else form | {"days": "30", "uploads": "7"})
     return await show(
-        visit,
+        context,
         "lifecycle.html",
         400 if message else 200,
         bucket=bucket.name,
@@ -59,40 +59,40 @@ async def lifecycle(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def change(visit: PageRequest) -> Response:
+async def change(context: PageRequest) -> Response:
     """Add a lifecycle rule or remove the selected ones."""
-    bucket, action = await bucket_of(visit), visit.path_params["action"]
+    bucket, action = await bucket_of(context), context.path_params["action"]
     config = await bucket.configuration("lifecycle")
     rules = list(config.all("Rule")) if config else []
     if action == "add":
         try:
-            form = {name: visit.field(name).strip() for name in FIELDS}
+            form = {name: context.field(name).strip() for name in FIELDS}
             rules.append(new_rule(form))
-            if form["days"] and visit.field("sure") != "yes":
-                return await _confirm_expiration(visit, bucket.name, form)
+            if form["days"] and context.field("sure") != "yes":
+                return await _confirm_expiration(context, bucket.name, form)
             await bucket.configure("lifecycle", element("LifecycleConfiguration", *rules))
         except Refused as error:
             if error.code == "LogIn":
                 raise
-            return await lifecycle(visit, error.message)
+            return await lifecycle(context, error.message)
     elif action == "remove":
-        ended = set(visit.names("rule"))
-        left = [rule for rule in rules if rule.at("ID") not in ended]
-        new_config = element("LifecycleConfiguration", *left) if left else None
+        removed_ids = set(context.names("rule"))
+        remaining = [rule for rule in rules if rule.at("ID") not in removed_ids]
+        new_config = element("LifecycleConfiguration", *remaining) if remaining else None
         await bucket.configure("lifecycle", new_config)
     else:
         raise NotFound("NoPage", "Unknown action.")
     return login.redirect(f"{bucket_url(bucket.name)}/lifecycle")
 
 
-async def _confirm_expiration(visit: PageRequest, bucket: str, form: dict[str, str]) -> Response:
+async def _confirm_expiration(context: PageRequest, bucket: str, form: dict[str, str]) -> Response:
     """Confirm an expiration rule, showing how many objects it may delete."""
-    below, days = form["below"], _days(form["days"])
+    prefix, days = form["below"], _days(form["days"])
     return await confirm(
-        visit,
-        f"Expire {f'objects with the prefix “{below}”' if below else f'all objects in {bucket}'} "
+        context,
+        f"Expire {f'objects with the prefix “{prefix}”' if prefix else f'all objects in {bucket}'} "
         f"after {days}?",
-        f"This affects about {await count_of(visit, bucket, below)}. Objects already past "
+        f"This affects about {await count_of(context, bucket, prefix)}. Objects already past "
         "this age expire within a day.",
         "Add rule",
         f"{bucket_url(bucket)}/lifecycle",
@@ -104,21 +104,21 @@ async def _confirm_expiration(visit: PageRequest, bucket: str, form: dict[str, s
 
 def new_rule(form: dict[str, str]) -> Element:
     """Build a lifecycle rule from the form, or raise Refused if it is invalid."""
-    for name, about in NUMBERS.items():
+    for name, label in NUMBERS.items():
         if re.fullmatch(r"([1-9][0-9]{0,8})?", form[name]) is None:
-            raise Refused("NoNumber", f"Enter a positive integer for {about}.")
+            raise Refused("NoNumber", f"Enter a positive integer for {label}.")
     parts = [element("Filter", element("Prefix", form["below"])), element("Status", "Enabled")]
-    old = []
+    noncurrent = []
     if form["days"]:
         parts.append(element("Expiration", element("Days", form["days"])))
     if form["old_days"]:
-        old = [element("NoncurrentDays", form["old_days"])]
+        noncurrent = [element("NoncurrentDays", form["old_days"])]
         if form["newest"]:
-            old.append(element("NewerNoncurrentVersions", form["newest"]))
-        parts.append(element("NoncurrentVersionExpiration", *old))
+            noncurrent.append(element("NewerNoncurrentVersions", form["newest"]))
+        parts.append(element("NoncurrentVersionExpiration", *noncurrent))
         if not form["days"]:  # Also remove delete markers that have no versions left.
-            marks = element("ExpiredObjectDeleteMarker", "true")
-            parts.append(element("Expiration", marks))
+            delete_markers = element("ExpiredObjectDeleteMarker", "true")
+            parts.append(element("Expiration", delete_markers))
     elif form["newest"]:
         raise Refused("NoDays", f"Also enter {NUMBERS['old_days']}.")
     if form["uploads"]:
@@ -143,35 +143,35 @@ def example_of(form: dict[str, str]) -> dict[str, Any]:
 
 def rule_of(rule: Element) -> Rule:
     """Describe a lifecycle rule for display."""
-    does = []
+    actions = []
     if days := rule.at("Expiration", "Days"):
-        does.append(f"objects expire after {_days(days)}")
+        actions.append(f"objects expire after {_days(days)}")
     if date := rule.at("Expiration", "Date"):
-        does.append(f"objects expire on {date[:10]}")
+        actions.append(f"objects expire on {date[:10]}")
     if rule.at("Expiration", "ExpiredObjectDeleteMarker") == "true":
-        does.append("expired delete markers are removed")
+        actions.append("expired delete markers are removed")
     if days := rule.at("NoncurrentVersionExpiration", "NoncurrentDays"):
         newest = rule.at("NoncurrentVersionExpiration", "NewerNoncurrentVersions")
-        spared = f", except the newest {newest}" if newest else ""
-        does.append(f"noncurrent versions expire after {_days(days)}{spared}")
+        exception = f", except the newest {newest}" if newest else ""
+        actions.append(f"noncurrent versions expire after {_days(days)}{exception}")
     for transition in rule.all("Transition"):
         when = (
             f"on {transition.at('Date')[:10]}"
             if transition.at("Date")
             else f"after {_days(transition.at('Days'))}"
         )
-        does.append(f"objects transition to {transition.at('StorageClass')} {when}")
+        actions.append(f"objects transition to {transition.at('StorageClass')} {when}")
     for transition in rule.all("NoncurrentVersionTransition"):
         newest = transition.at("NewerNoncurrentVersions")
-        spared = f", except the newest {newest}" if newest else ""
+        exception = f", except the newest {newest}" if newest else ""
         days = _days(transition.at("NoncurrentDays"))
-        does.append(
+        actions.append(
             f"noncurrent versions transition to {transition.at('StorageClass')} after "
-            f"{days}{spared}"
+            f"{days}{exception}"
         )
     if days := rule.at("AbortIncompleteMultipartUpload", "DaysAfterInitiation"):
-        does.append(f"incomplete uploads are aborted after {_days(days)}")
-    return Rule(rule.at("ID"), _describe_filter(rule), does, rule.at("Status") == "Enabled")
+        actions.append(f"incomplete uploads are aborted after {_days(days)}")
+    return Rule(rule.at("ID"), _describe_filter(rule), actions, rule.at("Status") == "Enabled")
 
 
 def _days(text: str) -> str:
@@ -181,14 +181,14 @@ def _days(text: str) -> str:
 def _describe_filter(rule: Element) -> str:
     """Describe the objects that a rule's filter selects."""
     filters = rule.all("Filter")
-    both = filters[0].all("And") if filters else []
-    source = both[0] if both else filters[0] if filters else rule
+    conjunction = filters[0].all("And") if filters else []
+    source = conjunction[0] if conjunction else filters[0] if filters else rule
     conditions = []
     if prefix := source.at("Prefix"):
         conditions.append(f"begins with “{prefix}”")
     conditions += [f"has the tag {tag.at('Key')}={tag.at('Value')}" for tag in source.all("Tag")]
-    if least := source.at("ObjectSizeGreaterThan"):
-        conditions.append(f"is larger than {int(least):,} bytes")
-    if most := source.at("ObjectSizeLessThan"):
-        conditions.append(f"is smaller than {int(most):,} bytes")
+    if minimum := source.at("ObjectSizeGreaterThan"):
+        conditions.append(f"is larger than {int(minimum):,} bytes")
+    if maximum := source.at("ObjectSizeLessThan"):
+        conditions.append(f"is smaller than {int(maximum):,} bytes")
     return f"Each object that {' and '.join(conditions)}" if conditions else "All objects"

@@ -48,8 +48,8 @@ class Line(NamedTuple):
     def sentence(self) -> str:
         """The description without its subject."""
         may = "may not" if self.denies else "may"
-        if_so = ", with conditions" if self.conditional else ""
-        return f"{may} {self.actions} {self.resources}{if_so}"
+        suffix = ", with conditions" if self.conditional else ""
+        return f"{may} {self.actions} {self.resources}{suffix}"
 
     @property
     def is_public(self) -> bool:
@@ -128,10 +128,10 @@ def with_statement(policy: str, statement: dict[str, Any]) -> str:
     )
 
 
-def without_statement(policy: str, mark: str) -> str:
-    """Return the policy without the statement whose hash is `mark`, or "" if none remain."""
-    left = [statement for statement in statements(policy) if mark_of(statement) != mark]
-    return _policy_json({**json.loads(policy), "Statement": left}) if left else ""
+def without_statement(policy: str, digest: str) -> str:
+    """Return the policy without the statement whose hash is `digest`, or "" if none remain."""
+    remaining = [statement for statement in statements(policy) if mark_of(statement) != digest]
+    return _policy_json({**json.loads(policy), "Statement": remaining}) if remaining else ""
 
 
 def _policy_json(policy: dict[str, Any]) -> str:
@@ -158,20 +158,20 @@ def _texts(value: Any) -> list[str]:
 
 
 def _statement_line(statement: Mapping[str, Any], bucket: str, projects: Mapping[str, str]) -> Line:
-    but_who, but_what, but_where = (
+    not_principal, not_action, not_resource = (
         f"Not{name}" in statement for name in ("Principal", "Action", "Resource")
     )
     principals = _describe_principal(
-        statement["NotPrincipal" if but_who else "Principal"], projects
+        statement["NotPrincipal" if not_principal else "Principal"], projects
     )
-    actions = _describe_actions(_texts(statement["NotAction" if but_what else "Action"]))
-    where = _describe_resources(
-        _texts(statement["NotResource" if but_where else "Resource"]), bucket
+    actions = _describe_actions(_texts(statement["NotAction" if not_action else "Action"]))
+    resources = _describe_resources(
+        _texts(statement["NotResource" if not_resource else "Resource"]), bucket
     )
     return Line(
-        f"Everyone except {principals}" if but_who else principals,
-        f"perform all actions except {actions}" if but_what else actions,
-        f"all resources except {where}" if but_where else where,
+        f"Everyone except {principals}" if not_principal else principals,
+        f"perform all actions except {actions}" if not_action else actions,
+        f"all resources except {resources}" if not_resource else resources,
         statement=mark_of(statement),
         denies=statement["Effect"] == "Deny",
         conditional=bool(statement.get("Condition")),
@@ -199,8 +199,8 @@ def _name(kind: str, text: str, projects: Mapping[str, str]) -> str:
     match = _PRINCIPAL.match(text)
     project = match[1] if match else text
     name = f"project {projects.get(project.replace('-', ''), project)}"
-    person = (match[2] or match[3]) if match else None
-    return f"{person} of {name}" if person else name
+    user = (match[2] or match[3]) if match else None
+    return f"{user} of {name}" if user else name
 
 
 def _describe_actions(actions: Sequence[str]) -> str:
@@ -225,10 +225,10 @@ def _describe_resources(resources: Sequence[str], bucket: str) -> str:
 def _describe_path(path: str, bucket: str) -> str:
     if path == bucket:
         return "the bucket itself"
-    below = path.removeprefix(f"{bucket}/")
-    severities = re.sub(r"[^*?]", "", re.sub(r"\$\{[*?$]\}", "", below))
-    name = re.sub(r"\$\{([*?$])\}", r"\1", below)
-    if severities == "*" and below.endswith("*"):
+    key_pattern = path.removeprefix(f"{bucket}/")
+    wildcards = re.sub(r"[^*?]", "", re.sub(r"\$\{[*?$]\}", "", key_pattern))
+    name = re.sub(r"\$\{([*?$])\}", r"\1", key_pattern)
+    if wildcards == "*" and key_pattern.endswith("*"):
         return f"objects with the prefix “{name[:-1]}”"
     return f"“{name}”"
 
@@ -249,19 +249,19 @@ def _swift_acl_lines(rules: Rules, projects: Mapping[str, str]) -> list[Line]:
     """
     lines = []
     lists_names = ".rlistings" in rules.read.split(",")
-    for may, acl in (("read", rules.read), ("write, delete", rules.write)):
+    for actions, acl in (("read", rules.read), ("write, delete", rules.write)):
         for item in acl.split(","):
             if item in {"", ".rlistings"}:
                 continue
-            by_link = item.startswith(".r:")
+            is_referrer = item.startswith(".r:")
             line = Line(
                 _swift_name(item, projects),
-                "read, list" if may == "read" and (lists_names or not by_link) else may,
+                "read, list" if actions == "read" and (lists_names or not is_referrer) else actions,
                 "(container ACL)",
                 denies=item.startswith(".r:-"),
             )
-            held_back = line.is_public and "IgnorePublicAcls" in rules.block
-            lines.append(line._replace(is_blocked=held_back))
+            is_blocked = line.is_public and "IgnorePublicAcls" in rules.block
+            lines.append(line._replace(is_blocked=is_blocked))
     return lines
 
 
@@ -275,5 +275,5 @@ def _swift_name(item: str, projects: Mapping[str, str]) -> str:
     project, colon, user = item.partition(":")
     if not colon:
         return f"users with the role {item} in this project"
-    where = "any project" if project == "*" else f"project {projects.get(project, project)}"
-    return f"members of {where}" if user == "*" else f"{user} of {where}"
+    scope = "any project" if project == "*" else f"project {projects.get(project, project)}"
+    return f"members of {scope}" if user == "*" else f"{user} of {scope}"

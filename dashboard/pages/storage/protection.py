@@ -20,9 +20,9 @@ METHODS = {
 APPLIED = "ApplyServerSideEncryptionByDefault"
 
 
-async def protection(visit: PageRequest, message: str = "") -> Response:
+async def protection(context: PageRequest, message: str = "") -> Response:
     """Render the bucket's object lock and encryption settings."""
-    bucket = await bucket_of(visit)
+    bucket = await bucket_of(context)
     versioning, lock, encryption = await asyncio.gather(
         bucket.configuration("versioning"),
         bucket.configuration("object-lock"),
@@ -31,7 +31,7 @@ async def protection(visit: PageRequest, message: str = "") -> Response:
     retention_path = ("Rule", "DefaultRetention")
     applied = ("Rule", APPLIED)
     return await show(
-        visit,
+        context,
         "protection.html",
         400 if message else 200,
         bucket=bucket.name,
@@ -48,30 +48,30 @@ async def protection(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def change(visit: PageRequest) -> Response:
+async def change(context: PageRequest) -> Response:
     """Set object lock or encryption, showing any API error on the page."""
-    action, bucket = visit.path_params["action"], await bucket_of(visit)
+    action, bucket = context.path_params["action"], await bucket_of(context)
     if action not in {"lock", "encryption"}:
         raise NotFound("NoPage", "Unknown action.")
     try:
-        question = await (_lock if action == "lock" else _encrypt)(visit, bucket)
+        confirmation = await (_lock if action == "lock" else _encrypt)(context, bucket)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await protection(visit, error.message)
-    return question or login.redirect(f"{bucket_url(bucket.name)}/protection")
+        return await protection(context, error.message)
+    return confirmation or login.redirect(f"{bucket_url(bucket.name)}/protection")
 
 
-async def _lock(visit: PageRequest, bucket: Bucket) -> Response | None:
+async def _lock(context: PageRequest, bucket: Bucket) -> Response | None:
     """Set the default retention for new versions.
 
     Enabling object lock and using compliance mode need confirmation, because both are irreversible.
     """
-    mode, period, unit = (visit.field(name) for name in ("mode", "period", "unit"))
+    mode, period, unit = (context.field(name) for name in ("mode", "period", "unit"))
     if bool(mode) != bool(period.strip()):
         text = "Default retention needs both a mode and a period. To turn it off, clear both."
         raise Refused("IncompleteRetention", text)
-    if visit.field("sure") != "yes" and (mode == "COMPLIANCE" or not visit.field("locked")):
+    if context.field("sure") != "yes" and (mode == "COMPLIANCE" or not context.field("locked")):
         warning = "Object lock cannot be disabled later, and it requires versioning. "
         if mode == "COMPLIANCE":
             warning += (
@@ -80,7 +80,7 @@ async def _lock(visit: PageRequest, bucket: Bucket) -> Response | None:
             )
         back = f"{bucket_url(bucket.name)}/protection"
         return await confirm(
-            visit, f"Enable object lock for {bucket.name}?", warning, "Enable object lock", back
+            context, f"Enable object lock for {bucket.name}?", warning, "Enable object lock", back
         )
     await bucket.configure("object-lock", lock_of(mode, period, unit))
     return None
@@ -96,8 +96,8 @@ def lock_of(mode: str, period: str, unit: str) -> Element:
     return element("ObjectLockConfiguration", on, rule)
 
 
-async def _encrypt(visit: PageRequest, bucket: Bucket) -> None:
-    method, key = visit.field("method"), visit.field("key").strip()
+async def _encrypt(context: PageRequest, bucket: Bucket) -> None:
+    method, key = context.field("method"), context.field("key").strip()
     if key and method != "aws:kms":
         text = "A key applies only to SSE-KMS. Choose that method, or clear the key."
         raise Refused("UnusedKey", text)

@@ -53,10 +53,10 @@ class Element(NamedTuple):
         """Return the text at a path of child names, taking first matches, or ""."""
         current = self
         for name in names:
-            below = current.all(name)
-            if not below:
+            matches = current.all(name)
+            if not matches:
                 return ""
-            current = below[0]
+            current = matches[0]
         return current.text
 
     def render(self) -> str:
@@ -85,15 +85,15 @@ def _element(source: Any) -> Element:
     return Element(name, source.text or "", tuple(_element(child) for child in source))
 
 
-async def account_of(visit: PageRequest) -> Account:
+async def account_of(context: PageRequest) -> Account:
     """Return the user's S3 account for this project, creating a key if needed.
 
     Raises:
         Refused: The user has no key and may not create one (code "NoKey").
     """
-    session = visit.session
-    top = f"/identity/v3/users/{session.user_id}/credentials/OS-EC2"
-    listed = raise_for_status("The identity service", await visit.call_api("GET", top)).body[
+    session = context.session
+    path = f"/identity/v3/users/{session.user_id}/credentials/OS-EC2"
+    listed = raise_for_status("The identity service", await context.call_api("GET", path)).body[
         "credentials"
     ]
     project_keys = [
@@ -102,11 +102,11 @@ async def account_of(visit: PageRequest) -> Account:
         if credential["tenant_id"] == session.project_id and credential["secret"]
     ]
     if not project_keys:
-        reply = await visit.call_api("POST", top, {"tenant_id": session.project_id})
+        reply = await context.call_api("POST", path, {"tenant_id": session.project_id})
         if reply.status == 403:
             raise Refused("NoKey", _no_key(session))
         project_keys = [raise_for_status("The identity service", reply).body["credential"]]
-    return Account(project_keys[0]["access"], project_keys[0]["secret"], visit.site.region)
+    return Account(project_keys[0]["access"], project_keys[0]["secret"], context.site.region)
 
 
 def _no_key(session: Session) -> str:
@@ -121,8 +121,8 @@ def _no_key(session: Session) -> str:
 class Bucket:
     """S3 client for one bucket of the user's project."""
 
-    def __init__(self, visit: PageRequest, account: Account, name: str) -> None:
-        self._visit = visit
+    def __init__(self, context: PageRequest, account: Account, name: str) -> None:
+        self._visit = context
         self._account = account
         self.name = name
 
@@ -141,7 +141,7 @@ class Bucket:
 
         Raises NotFound, Refused or Unavailable with the API's error code and message.
         """
-        site = self._visit.site
+        console = self._visit.site
         full_query = {
             "x-amz-expected-bucket-owner": self._visit.session.project_id,
             **(query or {}),
@@ -153,11 +153,11 @@ class Bucket:
             path_of(self.name, key),
             query=full_query,
             life_s=SIGNATURE_TTL_S,
-            now_us=site.env.wall_us(),
+            now_us=console.env.wall_us(),
         )
         target = url.removeprefix(f"http://{HOST}")
         request_headers = {"Host": HOST, **(headers or {})}
-        reply = await site.objects.call(method, target, body, headers=request_headers)
+        reply = await console.objects.call(method, target, body, headers=request_headers)
         if reply.status >= 300:
             raise with_request_id(_error_from_reply(reply), reply.headers)
         return reply
@@ -190,9 +190,9 @@ class Bucket:
         await self.request("PUT", query={name: ""}, body=config.render().encode())
 
 
-async def bucket_of(visit: PageRequest) -> Bucket:
+async def bucket_of(context: PageRequest) -> Bucket:
     """Return a client for the bucket named in the request path."""
-    return Bucket(visit, await account_of(visit), visit.path_params["bucket"])
+    return Bucket(context, await account_of(context), context.path_params["bucket"])
 
 
 def _error_from_reply(reply: Reply) -> RingstackError:

@@ -24,9 +24,9 @@ BYPASS = {"x-amz-bypass-governance-retention": "true"}
 # -- Bucket pages ---------------------------------------------------------------------------------
 
 
-async def versions(visit: PageRequest) -> Response:
+async def versions(context: PageRequest) -> Response:
     """Render the versioning status and the deleted objects that can be restored."""
-    bucket, query = await bucket_of(visit), visit.query
+    bucket, query = await bucket_of(context), context.query
     prefix = query.get("begins", "")
     after = query.get("after", ""), query.get("version", "")
     state, lock, page = await asyncio.gather(
@@ -35,12 +35,12 @@ async def versions(visit: PageRequest) -> Response:
         list_versions(bucket, prefix, SCANNED_PER_PAGE, after),
     )
     deleted = [row for row in page.rows if row.is_newest and row.is_delete_marker]
-    further = page.after
+    next_marker = page.after
     if len(deleted) > ROWS_MAX:
         del deleted[ROWS_MAX:]
-        further = deleted[-1].name, deleted[-1].id
+        next_marker = deleted[-1].name, deleted[-1].id
     return await show(
-        visit,
+        context,
         "versions.html",
         bucket=bucket.name,
         place=bucket_url(bucket.name),
@@ -49,53 +49,53 @@ async def versions(visit: PageRequest) -> Response:
         begins=prefix,
         deleted=deleted,
         scanned_count=len(page.rows),
-        after=further,
+        after=next_marker,
     )
 
 
-async def change(visit: PageRequest) -> Response:
+async def change(context: PageRequest) -> Response:
     """Enable or suspend versioning, or undelete or purge the selected objects."""
-    bucket, action = await bucket_of(visit), visit.path_params["action"]
+    bucket, action = await bucket_of(context), context.path_params["action"]
     if action in {"keep", "suspend"}:
         state = element("Status", "Enabled" if action == "keep" else "Suspended")
         await bucket.configure("versioning", element("VersioningConfiguration", state))
     elif action == "undelete":
-        await _undelete(bucket, visit.names("mark"))
+        await _undelete(bucket, context.names("mark"))
     elif action == "purge":
-        marks = visit.names("mark")
-        if marks and visit.field("sure") != "yes":
-            return await _confirm_purge(visit, [marker.partition(" ")[2] for marker in marks])
-        await delete_each(marks, lambda mark: _purge(bucket, mark))
+        markers = context.names("mark")
+        if markers and context.field("sure") != "yes":
+            return await _confirm_purge(context, [marker.partition(" ")[2] for marker in markers])
+        await delete_each(markers, lambda delete_marker: _purge(bucket, delete_marker))
     else:
         raise NotFound("NoPage", "Unknown action.")
     return login.redirect(f"{bucket_url(bucket.name)}/versions")
 
 
-async def _undelete(bucket: Bucket, marks: list[str]) -> None:
+async def _undelete(bucket: Bucket, markers: list[str]) -> None:
     """Remove delete markers, given as `ID NAME`, to expose the previous versions."""
 
-    async def remove(mark: str) -> None:
-        version_id, _, name = mark.partition(" ")
+    async def remove(delete_marker: str) -> None:
+        version_id, _, name = delete_marker.partition(" ")
         await bucket.request("DELETE", name, query={"versionId": version_id})
 
-    await delete_each(marks, remove)
+    await delete_each(markers, remove)
 
 
-async def _confirm_purge(visit: PageRequest, names: list[str]) -> Response:
+async def _confirm_purge(context: PageRequest, names: list[str]) -> Response:
     more = (
         f", and {len(names) - CONFIRMED_NAMES_MAX} more" if len(names) > CONFIRMED_NAMES_MAX else ""
     )
     return await confirm(
-        visit,
+        context,
         "Permanently delete all versions of "
         f"{'this object' if len(names) == 1 else f'these {len(names)} objects'}?",
         f"This cannot be undone: {', '.join(names[:CONFIRMED_NAMES_MAX])}{more}.",
         "Delete permanently",
-        f"{bucket_url(visit.path_params['bucket'])}/versions",
+        f"{bucket_url(context.path_params['bucket'])}/versions",
     )
 
 
-async def _purge(bucket: Bucket, mark: str) -> None:
+async def _purge(bucket: Bucket, delete_marker: str) -> None:
     """Delete all versions under a delete marker, then the marker itself.
 
     The object therefore stays deleted if the purge is interrupted.
@@ -103,35 +103,35 @@ async def _purge(bucket: Bucket, mark: str) -> None:
     Raises:
         Refused: The object has been written again since it was deleted.
     """
-    mark_id, _, name = mark.partition(" ")
+    marker_id, _, name = delete_marker.partition(" ")
 
     async def remove(version_id: str) -> None:
         await bucket.request("DELETE", name, query={"versionId": version_id})
 
     while remaining := (await object_versions(bucket, name)).rows:
-        if remaining[0].id != mark_id:
+        if remaining[0].id != marker_id:
             raise Refused("Written", f"{name} is no longer deleted.")
         older = [row.id for row in remaining[1:]]
-        await delete_each(older or [mark_id], remove)
+        await delete_each(older or [marker_id], remove)
 
 
 # -- Version pages --------------------------------------------------------------------------------
 
 
-async def version(visit: PageRequest) -> Response:
+async def version(context: PageRequest) -> Response:
     """Render a version's details, retention and legal hold."""
-    bucket, name, version_id = await bucket_of(visit), name_in(visit), _id_in(visit)
-    about = {"versionId": version_id}
+    bucket, name, version_id = await bucket_of(context), name_in(context), _id_in(context)
+    version_query = {"versionId": version_id}
     head, owner, lock = await asyncio.gather(
-        bucket.request("HEAD", name, query=about),
-        bucket.request("GET", name, query={"acl": "", **about}),
+        bucket.request("HEAD", name, query=version_query),
+        bucket.request("GET", name, query={"acl": "", **version_query}),
         bucket.configuration("object-lock"),
     )
     headers, folder = head.headers, name[: name.rstrip("/").rfind("/") + 1]
     until = headers.get("x-amz-object-lock-retain-until-date", "").removesuffix("Z")
-    now = dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1e6, dt.UTC)
+    now = dt.datetime.fromtimestamp(context.site.env.wall_us() / 1e6, dt.UTC)
     return await show(
-        visit,
+        context,
         "version.html",
         bucket=bucket.name,
         place=bucket_url(bucket.name),
@@ -150,9 +150,9 @@ async def version(visit: PageRequest) -> Response:
     )
 
 
-def _id_in(visit: PageRequest) -> str:
+def _id_in(context: PageRequest) -> str:
     """Return the version ID in the request, or raise NotFound."""
-    version_id = visit.field("id") or visit.query.get("id", "")
+    version_id = context.field("id") or context.query.get("id", "")
     if not version_id:
         raise NotFound("NoPage", "No version was specified.")
     return version_id
@@ -168,49 +168,49 @@ def object_url(bucket: str, name: str) -> str:
     return f"{bucket_url(bucket)}/object?{urlencode({'name': name})}"
 
 
-async def act(visit: PageRequest) -> Response:
+async def act(context: PageRequest) -> Response:
     """Restore or permanently delete a version, or set its retention or legal hold."""
     actions = {"restore": _restore, "remove": _remove, "retain": _retain, "hold": _hold}
-    action = actions.get(visit.path_params["action"])
+    action = actions.get(context.path_params["action"])
     if action is None:
         raise NotFound("NoPage", "Unknown action.")
-    return await action(visit, name_in(visit), _id_in(visit))
+    return await action(context, name_in(context), _id_in(context))
 
 
-async def _restore(visit: PageRequest, name: str, version_id: str) -> Response:
+async def _restore(context: PageRequest, name: str, version_id: str) -> Response:
     """Copy a version to make it the latest. Nothing is deleted and no data is moved."""
-    bucket = await bucket_of(visit)
+    bucket = await bucket_of(context)
     source = f"/{quote(bucket.name)}/{quote(name)}?versionId={quote(version_id)}"
     await bucket.request("PUT", name, query={"x-amz-copy-source": source})
     return login.redirect(object_url(bucket.name, name))
 
 
-async def _remove(visit: PageRequest, name: str, version_id: str) -> Response:
-    bucket_name = visit.path_params["bucket"]
-    if visit.field("sure") != "yes":
+async def _remove(context: PageRequest, name: str, version_id: str) -> Response:
+    bucket_name = context.path_params["bucket"]
+    if context.field("sure") != "yes":
         return await confirm(
-            visit,
+            context,
             f"Permanently delete this version of {name}?",
-            f"Version: {visit.field('changed') or version_id}. This cannot be undone.",
+            f"Version: {context.field('changed') or version_id}. This cannot be undone.",
             "Delete permanently",
             version_url(bucket_name, name, version_id),
         )
-    bucket = await bucket_of(visit)
-    query = {"versionId": version_id, **(BYPASS if visit.field("bypass") else {})}
+    bucket = await bucket_of(context)
+    query = {"versionId": version_id, **(BYPASS if context.field("bypass") else {})}
     await bucket.request("DELETE", name, query=query)
     if (await object_versions(bucket, name)).rows:
         return login.redirect(object_url(bucket_name, name))
     return login.redirect(bucket_url(bucket_name, name[: name.rfind("/") + 1]))
 
 
-async def _retain(visit: PageRequest, name: str, version_id: str) -> Response:
+async def _retain(context: PageRequest, name: str, version_id: str) -> Response:
     """Retain a version until the end of a day, or clear retention if no day is given."""
-    bucket_name, mode, day = visit.path_params["bucket"], visit.field("mode"), visit.field("until")
+    bucket_name, mode, day = context.path_params["bucket"], context.field("mode"), context.field("until")
     retention = element("Retention")
     if day:
-        if mode == "COMPLIANCE" and visit.field("sure") != "yes":
+        if mode == "COMPLIANCE" and context.field("sure") != "yes":
             return await confirm(
-                visit,
+                context,
                 f"Retain this version of {name} until {day}?",
                 "This cannot be undone, even by an administrator. The version uses storage "
                 "until that date.",
@@ -219,18 +219,18 @@ async def _retain(visit: PageRequest, name: str, version_id: str) -> Response:
             )
         until = element("RetainUntilDate", f"{day}T23:59:59Z")
         retention = element("Retention", element("Mode", mode), until)
-    bypass = BYPASS if visit.field("bypass") else {}
+    bypass = BYPASS if context.field("bypass") else {}
     query = {"retention": "", "versionId": version_id, **bypass}
-    await (await bucket_of(visit)).request(
+    await (await bucket_of(context)).request(
         "PUT", name, query=query, body=retention.render().encode()
     )
     return login.redirect(version_url(bucket_name, name, version_id))
 
 
-async def _hold(visit: PageRequest, name: str, version_id: str) -> Response:
-    legal_hold = element("LegalHold", element("Status", "ON" if visit.field("on") else "OFF"))
+async def _hold(context: PageRequest, name: str, version_id: str) -> Response:
+    legal_hold = element("LegalHold", element("Status", "ON" if context.field("on") else "OFF"))
     query = {"legal-hold": "", "versionId": version_id}
-    await (await bucket_of(visit)).request(
+    await (await bucket_of(context)).request(
         "PUT", name, query=query, body=legal_hold.render().encode()
     )
-    return login.redirect(version_url(visit.path_params["bucket"], name, version_id))
+    return login.redirect(version_url(context.path_params["bucket"], name, version_id))

@@ -33,26 +33,26 @@ TRANSIENT_STATES = {
 }
 
 
-async def call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+async def call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the Block Storage API and return the body, or raise RingstackError."""
-    target = f"/volume/v3/{visit.session.project_id}{path}"
+    target = f"/volume/v3/{context.session.project_id}{path}"
     return raise_for_status(
-        SERVICE, await visit.call_api(method, target, body, headers=VERSION)
+        SERVICE, await context.call_api(method, target, body, headers=VERSION)
     ).body
 
 
-async def volumes(visit: PageRequest, message: str = "") -> Response:
+async def volumes(context: PageRequest, message: str = "") -> Response:
     """Render the volumes with their servers, and the snapshots."""
-    after = visit.query.get("after", "")
+    after = context.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
     listing, snapshots, servers = await asyncio.gather(
-        call_api(visit, "GET", f"/volumes/detail?limit={ROWS_MAX}{marker}"),
-        call_api(visit, "GET", f"/snapshots/detail?limit={ROWS_MAX}"),
-        server_names(visit),
+        call_api(context, "GET", f"/volumes/detail?limit={ROWS_MAX}{marker}"),
+        call_api(context, "GET", f"/snapshots/detail?limit={ROWS_MAX}"),
+        server_names(context),
     )
     rows = listing["volumes"]
     return await show(
-        visit,
+        context,
         "volumes.html",
         400 if message else 200,
         rows=rows,
@@ -67,12 +67,12 @@ async def volumes(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def create_volume(visit: PageRequest) -> Response:
+async def create_volume(context: PageRequest) -> Response:
     """Create an empty volume, or one from a snapshot with its size and default name."""
-    size, snapshot = visit.field("size"), visit.field("snapshot")
-    volume_spec: dict[str, Any] = {"name": visit.field("name")}
+    size, snapshot = context.field("size"), context.field("snapshot")
+    volume_spec: dict[str, Any] = {"name": context.field("name")}
     if snapshot:
-        snapshot_body = await call_api(visit, "GET", f"/snapshots/{quote(snapshot, safe='')}")
+        snapshot_body = await call_api(context, "GET", f"/snapshots/{quote(snapshot, safe='')}")
         volume_spec = {
             "name": volume_spec["name"] or snapshot_body["snapshot"]["name"],
             "snapshot_id": snapshot,
@@ -80,11 +80,11 @@ async def create_volume(visit: PageRequest) -> Response:
     else:
         volume_spec["size"] = int(size) if is_number(size) else size
     try:
-        await call_api(visit, "POST", "/volumes", {"volume": volume_spec})
+        await call_api(context, "POST", "/volumes", {"volume": volume_spec})
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await volumes(visit, error.message)
+        return await volumes(context, error.message)
     return login.redirect(f"{PREFIX}/volumes")
 
 
@@ -105,12 +105,12 @@ def recovery_window(
 
     Volumes created from a snapshot, volume or image have no history.
     """
-    kinds = [
+    extra_specs = [
         volume_type.get("extra_specs", {})
         for volume_type in types
         if volume_type["name"] == volume["volume_type"]
     ]
-    window = str(kinds[0].get("ringstack:retention_s", "0")) if kinds else "0"
+    window = str(extra_specs[0].get("ringstack:retention_s", "0")) if extra_specs else "0"
     copied = any(
         volume.get(source_field)
         for source_field in ("snapshot_id", "source_volid", "volume_image_metadata")
@@ -127,30 +127,30 @@ def recovery_window(
     return RecoveryWindow(begin.isoformat(), span_s) if span_s > 0 else None
 
 
-async def volume(visit: PageRequest, message: str = "") -> Response:
+async def volume(context: PageRequest, message: str = "") -> Response:
     """Render a volume's attachments, snapshots and point-in-time recovery form."""
-    name = quote(visit.path_params["volume"], safe="")
+    volume_id = quote(context.path_params["volume"], safe="")
     body, snapshots, types, servers = await asyncio.gather(
-        call_api(visit, "GET", f"/volumes/{name}"),
-        call_api(visit, "GET", f"/snapshots/detail?volume_id={name}&limit={ROWS_MAX}"),
-        call_api(visit, "GET", "/types"),
-        server_names(visit),
+        call_api(context, "GET", f"/volumes/{volume_id}"),
+        call_api(context, "GET", f"/snapshots/detail?volume_id={volume_id}&limit={ROWS_MAX}"),
+        call_api(context, "GET", "/types"),
+        server_names(context),
     )
     volume_info = body["volume"]
-    if volume_info["status"] == "in-use" and leaving_of(visit) == volume_info["id"]:
+    if volume_info["status"] == "in-use" and leaving_of(context) == volume_info["id"]:
         volume_info["status"] = "detaching"
-    past = recovery_window(volume_info, types["volume_types"], visit.site.env.wall_us())
+    window = recovery_window(volume_info, types["volume_types"], context.site.env.wall_us())
     marks = {}
-    if past is not None:
-        begin = dt.datetime.fromisoformat(past.begin)
+    if window is not None:
+        begin = dt.datetime.fromisoformat(window.begin)
         for snapshot in snapshots["snapshots"]:
             second = int(
                 (dt.datetime.fromisoformat(snapshot["created_at"]) - begin).total_seconds()
             )
-            if 0 <= second <= past.span_s:
+            if 0 <= second <= window.span_s:
                 marks[second] = snapshot["name"] or snapshot["id"]
     return await show(
-        visit,
+        context,
         "volume.html",
         400 if message else 200,
         volume=volume_info,
@@ -158,97 +158,97 @@ async def volume(visit: PageRequest, message: str = "") -> Response:
             snapshots["snapshots"], key=lambda snapshot: str(snapshot["created_at"]), reverse=True
         ),
         servers=servers,
-        past=past,
+        past=window,
         marks=marks,
         is_changing=any(
             item["status"] in TRANSIENT_STATES for item in (volume_info, *snapshots["snapshots"])
         ),
-        place=f"{PREFIX}/volume/{name}",
+        place=f"{PREFIX}/volume/{volume_id}",
         message=message,
     )
 
 
-async def act(visit: PageRequest) -> Response:
+async def act(context: PageRequest) -> Response:
     """Perform a volume action, showing any rejection on the volume's page."""
     try:
-        return login.redirect(await _perform_action(visit))
+        return login.redirect(await _perform_action(context))
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await volume(visit, error.message)
+        return await volume(context, error.message)
 
 
-async def _perform_action(visit: PageRequest) -> str:
+async def _perform_action(context: PageRequest) -> str:
     """Perform the requested action and return the redirect URL, or raise Refused."""
-    action, name = visit.path_params["action"], quote(visit.path_params["volume"], safe="")
-    volume_url = f"{PREFIX}/volume/{name}"
+    action, volume_id = context.path_params["action"], quote(context.path_params["volume"], safe="")
+    volume_url = f"{PREFIX}/volume/{volume_id}"
     if action in {"attach", "detach"}:
-        await _attach_or_detach(visit, name, is_wanted=action == "attach")
-        back = login.safe_redirect_target(visit.field("back") or volume_url)
+        await _attach_or_detach(context, volume_id, is_wanted=action == "attach")
+        back = login.safe_redirect_target(context.field("back") or volume_url)
         return (
             back
             if action == "attach"
-            else f"{back}?{detaching(visit, visit.path_params['volume'])}"
+            else f"{back}?{detaching(context, context.path_params['volume'])}"
         )
     if action == "then":
-        await call_api(visit, "POST", "/volumes", {"volume": _clone_request(visit)})
+        await call_api(context, "POST", "/volumes", {"volume": _clone_request(context)})
         return f"{PREFIX}/volumes"
-    size, label = visit.field("size"), visit.field("name")
+    size, label = context.field("size"), context.field("name")
     bodies: dict[str, tuple[str, Any]] = {
         "grow": ("os-extend", {"new_size": int(size) if is_number(size) else size}),
-        "revert": ("revert", {"snapshot_id": visit.field("snapshot")}),
+        "revert": ("revert", {"snapshot_id": context.field("snapshot")}),
         "snapshot": (
             "snapshot",
-            {"volume_id": visit.path_params["volume"], "name": label, "force": True},
+            {"volume_id": context.path_params["volume"], "name": label, "force": True},
         ),
     }
     if action not in bodies:
         raise Refused("BadAction", "Unknown action.")
-    path = "/snapshots" if action == "snapshot" else f"/volumes/{name}/action"
-    await call_api(visit, "POST", path, dict([bodies[action]]))
+    path = "/snapshots" if action == "snapshot" else f"/volumes/{volume_id}/action"
+    await call_api(context, "POST", path, dict([bodies[action]]))
     return volume_url
 
 
-async def _attach_or_detach(visit: PageRequest, name: str, *, is_wanted: bool) -> None:
+async def _attach_or_detach(context: PageRequest, volume_id: str, *, is_wanted: bool) -> None:
     """Attach a volume to a server, or detach it."""
-    top = f"{COMPUTE}/servers/{quote(visit.field('server'), safe='')}/os-volume_attachments"
-    method, path, body = "DELETE", f"{top}/{name}", None
+    attachments_path = f"{COMPUTE}/servers/{quote(context.field('server'), safe='')}/os-volume_attachments"
+    method, path, body = "DELETE", f"{attachments_path}/{volume_id}", None
     if is_wanted:
-        method, path = "POST", top
-        body = {"volumeAttachment": {"volumeId": visit.path_params["volume"]}}
-    reply = await visit.call_api(method, path, body, headers=COMPUTE_VERSION)
+        method, path = "POST", attachments_path
+        body = {"volumeAttachment": {"volumeId": context.path_params["volume"]}}
+    reply = await context.call_api(method, path, body, headers=COMPUTE_VERSION)
     raise_for_status("The compute service", reply)
 
 
-def _clone_request(visit: PageRequest) -> dict[str, Any]:
+def _clone_request(context: PageRequest) -> dict[str, Any]:
     """Return the request for a clone at the selected time, or raise Refused."""
     try:
-        begin = dt.datetime.fromisoformat(visit.field("begin"))
-        at = (begin + dt.timedelta(seconds=int(visit.field("second")))).isoformat()
+        begin = dt.datetime.fromisoformat(context.field("begin"))
+        at = (begin + dt.timedelta(seconds=int(context.field("second")))).isoformat()
     except (ValueError, OverflowError):
         raise Refused("BadTime", "Select a restore time on the timeline.") from None
     return {
-        "name": visit.field("name"),
-        "source_volid": visit.path_params["volume"],
+        "name": context.field("name"),
+        "source_volid": context.path_params["volume"],
         "metadata": {"ringstack:at": at},
     }
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Delete the selected volumes or snapshots after a confirmation."""
-    kind = visit.field("kind")
+    kind = context.field("kind")
     if kind not in {"volume", "snapshot"}:
         raise Refused("BadKind", "Only volumes and snapshots can be deleted here.")
-    chosen = visit.form.get(kind, [])
-    if chosen and visit.field("sure") != "yes":
+    selected = context.form.get(kind, [])
+    if selected and context.field("sure") != "yes":
         bodies = [
-            await call_api(visit, "GET", f"/{kind}s/{quote(selected_id, safe='')}")
-            for selected_id in chosen
+            await call_api(context, "GET", f"/{kind}s/{quote(selected_id, safe='')}")
+            for selected_id in selected
         ]
         items = [(body[kind]["id"], body[kind]["name"] or body[kind]["id"]) for body in bodies]
-        return await show(visit, "confirm-delete.html", kind=kind, items=items, plural="volumes")
+        return await show(context, "confirm-delete.html", kind=kind, items=items, plural="volumes")
     await delete_each(
-        chosen,
-        lambda selected_id: call_api(visit, "DELETE", f"/{kind}s/{quote(selected_id, safe='')}"),
+        selected,
+        lambda selected_id: call_api(context, "DELETE", f"/{kind}s/{quote(selected_id, safe='')}"),
     )
     return login.redirect(f"{PREFIX}/volumes")

@@ -17,31 +17,31 @@ from dashboard.request_context import PageRequest
 CHANGES = ("PUT", "POST", "DELETE")
 
 
-async def website(visit: PageRequest, message: str = "", about: str = "") -> Response:
+async def website(context: PageRequest, message: str = "", failed_action: str = "") -> Response:
     """Render the website and CORS settings.
 
-    `message` is an API error, and `about` names the form that caused it.
+    `message` is an API error, and `failed_action` names the form that caused it.
     """
-    bucket = await bucket_of(visit)
-    site, cors = await asyncio.gather(bucket.configuration("website"), bucket.configuration("cors"))
-    is_open = site is None or await _is_open(visit, bucket)
-    form = visit.field if message else lambda _: ""
+    bucket = await bucket_of(context)
+    website_config, cors = await asyncio.gather(bucket.configuration("website"), bucket.configuration("cors"))
+    is_open = website_config is None or await _is_open(context, bucket)
+    form = context.field if message else lambda _: ""
     return await show(
-        visit,
+        context,
         "website.html",
         400 if message else 200,
         bucket=bucket.name,
         place=bucket_url(bucket.name),
-        address=address_of(visit, bucket.name),
-        is_site=site is not None,
+        address=address_of(context, bucket.name),
+        is_site=website_config is not None,
         is_open=is_open,
-        index=form("index") or (site.at("IndexDocument", "Suffix") if site else ""),
-        error=form("error") or (site.at("ErrorDocument", "Key") if site else ""),
-        redirects=_redirects(site) if site else "",
+        index=form("index") or (website_config.at("IndexDocument", "Suffix") if website_config else ""),
+        error=form("error") or (website_config.at("ErrorDocument", "Key") if website_config else ""),
+        redirects=_redirects(website_config) if website_config else "",
         rules=[_describe_cors_rule(rule) for rule in cors.all("CORSRule")] if cors else [],
         origin=form("origin"),
         message=message,
-        about=about,
+        about=failed_action,
         example=json.dumps(
             {
                 "CORSRules": [
@@ -55,9 +55,9 @@ async def website(visit: PageRequest, message: str = "", about: str = "") -> Res
     )
 
 
-async def _is_open(visit: PageRequest, bucket: Bucket) -> bool:
+async def _is_open(context: PageRequest, bucket: Bucket) -> bool:
     """Return True if the bucket policy or the container ACL grants public access."""
-    container = await visit.objects("HEAD", bucket.name)
+    container = await context.objects("HEAD", bucket.name)
     if ".r:" in container.headers.get("x-container-read", ""):
         return True
     try:
@@ -67,18 +67,18 @@ async def _is_open(visit: PageRequest, bucket: Bucket) -> bool:
     return status.at("IsPublic").lower() == "true"
 
 
-def address_of(visit: PageRequest, bucket: str) -> str:
+def address_of(context: PageRequest, bucket: str) -> str:
     """Return the website's URL, under the store's public address or localhost."""
-    store_url = urlsplit(visit.site.object_url or f"http://localhost:{visit.site.object_port}")
+    store_url = urlsplit(context.site.object_url or f"http://localhost:{context.site.object_port}")
     port = f":{store_url.port}" if store_url.port else ""
     return f"{store_url.scheme}://{bucket}.s3-website.{store_url.hostname}{port}/"
 
 
-def _redirects(site: Element) -> str:
+def _redirects(website_config: Element) -> str:
     """Describe the redirect settings that the form has no field for."""
-    if host := site.at("RedirectAllRequestsTo", "HostName"):
+    if host := website_config.at("RedirectAllRequestsTo", "HostName"):
         return f"All requests are redirected to {host}."
-    rules = sum(len(routing_rules.parts) for routing_rules in site.all("RoutingRules"))
+    rules = sum(len(routing_rules.parts) for routing_rules in website_config.all("RoutingRules"))
     return (
         f"{rules} existing routing rule{'s' * (rules != 1)} remain{'s' * (rules == 1)}."
         if rules
@@ -94,7 +94,7 @@ def _describe_cors_rule(rule: Element) -> tuple[str, str]:
     )
 
 
-async def change(visit: PageRequest) -> Response:
+async def change(context: PageRequest) -> Response:
     """Enable or disable the website, or add or remove CORS rules."""
     actions = {
         "serve": _serve,
@@ -102,45 +102,45 @@ async def change(visit: PageRequest) -> Response:
         "allow": _add_cors_rule,
         "forbid": _remove_cors_rules,
     }
-    name = visit.path_params["action"]
+    name = context.path_params["action"]
     if name not in actions:
         raise NotFound("NoPage", "Unknown action.")
     try:
-        await actions[name](visit)
+        await actions[name](context)
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await website(visit, error.message, name)
-    return login.redirect(f"{bucket_url(visit.path_params['bucket'])}/website")
+        return await website(context, error.message, name)
+    return login.redirect(f"{bucket_url(context.path_params['bucket'])}/website")
 
 
-async def _serve(visit: PageRequest) -> None:
+async def _serve(context: PageRequest) -> None:
     """Set the index and error documents.
 
     Routing rules are kept, and a redirect of all requests is removed.
     """
-    bucket = await bucket_of(visit)
+    bucket = await bucket_of(context)
     await bucket.claim()
-    site = await bucket.configuration("website")
-    parts = [element("IndexDocument", element("Suffix", visit.field("index").strip()))]
-    if error := visit.field("error").strip():
+    website_config = await bucket.configuration("website")
+    parts = [element("IndexDocument", element("Suffix", context.field("index").strip()))]
+    if error := context.field("error").strip():
         parts.append(element("ErrorDocument", element("Key", error)))
-    parts += site.all("RoutingRules") if site else []
+    parts += website_config.all("RoutingRules") if website_config else []
     await bucket.configure("website", element("WebsiteConfiguration", *parts))
 
 
-async def _disable_website(visit: PageRequest) -> None:
-    await (await bucket_of(visit)).configure("website", None)
+async def _disable_website(context: PageRequest) -> None:
+    await (await bucket_of(context)).configure("website", None)
 
 
-async def _add_cors_rule(visit: PageRequest) -> None:
+async def _add_cors_rule(context: PageRequest) -> None:
     """Add a CORS rule for one origin."""
-    bucket = await bucket_of(visit)
+    bucket = await bucket_of(context)
     cors = await bucket.configuration("cors")
-    methods = ("GET", "HEAD", *(CHANGES if visit.field("changes") else ()))
+    methods = ("GET", "HEAD", *(CHANGES if context.field("changes") else ()))
     rule = element(
         "CORSRule",
-        element("AllowedOrigin", visit.field("origin").strip().rstrip("/")),
+        element("AllowedOrigin", context.field("origin").strip().rstrip("/")),
         *(element("AllowedMethod", method) for method in methods),
         element("AllowedHeader", "*"),
         element("ExposeHeader", "ETag"),
@@ -149,10 +149,10 @@ async def _add_cors_rule(visit: PageRequest) -> None:
     await bucket.configure("cors", element("CORSConfiguration", *existing_rules, rule))
 
 
-async def _remove_cors_rules(visit: PageRequest) -> None:
+async def _remove_cors_rules(context: PageRequest) -> None:
     """Remove the CORS rules whose displayed origins and methods were selected."""
-    bucket = await bucket_of(visit)
-    cors, ended = await bucket.configuration("cors"), set(visit.names("rule"))
+    bucket = await bucket_of(context)
+    cors, selected = await bucket.configuration("cors"), set(context.names("rule"))
     existing_rules = cors.all("CORSRule") if cors else []
-    left = [rule for rule in existing_rules if " may ".join(_describe_cors_rule(rule)) not in ended]
-    await bucket.configure("cors", element("CORSConfiguration", *left) if left else None)
+    remaining = [rule for rule in existing_rules if " may ".join(_describe_cors_rule(rule)) not in selected]
+    await bucket.configure("cors", element("CORSConfiguration", *remaining) if remaining else None)

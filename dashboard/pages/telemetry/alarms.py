@@ -28,8 +28,8 @@ SEVERITIES = {"ok": "ink", "alarm": "bad", "insufficient data": "off"}
 STATE_LABELS = {"ok": "OK", "alarm": "Alarm", "insufficient data": "Insufficient data"}
 
 
-async def _call_api(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
-    return raise_for_status(SERVICE, await visit.call_api(method, TOP + path, body)).body
+async def _call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
+    return raise_for_status(SERVICE, await context.call_api(method, TOP + path, body)).body
 
 
 def _path(name: str) -> str:
@@ -58,16 +58,16 @@ def alarm_from_form(form: dict[str, str]) -> dict[str, Any]:
     return body | ({"alarm_actions": [form["url"]]} if form["url"] else {})
 
 
-async def alarms(visit: PageRequest, message: str = "") -> Response:
+async def alarms(context: PageRequest, message: str = "") -> Response:
     """Render the project's alarms and the form to create one."""
-    after = visit.query.get("after", "")
+    after = context.query.get("after", "")
     query = urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
     rows, names = await asyncio.gather(
-        _call_api(visit, "GET", f"/alarms?{query}"), servers.server_names(visit)
+        _call_api(context, "GET", f"/alarms?{query}"), servers.server_names(context)
     )
-    form_values = {name: visit.field(name) or visit.query.get(name, "") for name in FIELDS}
+    form_values = {name: context.field(name) or context.query.get(name, "") for name in FIELDS}
     return await show(
-        visit,
+        context,
         "alarms.html",
         400 if message else 200,
         rows=rows,
@@ -82,16 +82,16 @@ async def alarms(visit: PageRequest, message: str = "") -> Response:
     )
 
 
-async def create_alarm(visit: PageRequest) -> Response:
+async def create_alarm(context: PageRequest) -> Response:
     """Create a threshold alarm on a server's metric."""
     try:
         await _call_api(
-            visit, "POST", "/alarms", alarm_from_form({name: visit.field(name) for name in FIELDS})
+            context, "POST", "/alarms", alarm_from_form({name: context.field(name) for name in FIELDS})
         )
     except Refused as error:
         if error.code == "LogIn":
             raise
-        return await alarms(visit, error.message)
+        return await alarms(context, error.message)
     return login.redirect(f"{PREFIX}/alarms")
 
 
@@ -109,15 +109,15 @@ def _describe_change(row: dict[str, Any]) -> str:
     return "changed"
 
 
-async def alarm(visit: PageRequest) -> Response:
+async def alarm(context: PageRequest) -> Response:
     """Render an alarm's rule, state and history."""
-    path = _path(visit.path_params["alarm"])
+    path = _path(context.path_params["alarm"])
     alarm_info, history = await asyncio.gather(
-        _call_api(visit, "GET", path),
-        _call_api(visit, "GET", f"{path}/history?limit={HISTORY_MAX}"),
+        _call_api(context, "GET", path),
+        _call_api(context, "GET", f"{path}/history?limit={HISTORY_MAX}"),
     )
     return await show(
-        visit,
+        context,
         "alarm.html",
         one=alarm_info,
         rule=alarm_info.get(f"{alarm_info['type']}_rule", {}),
@@ -129,12 +129,12 @@ async def alarm(visit: PageRequest) -> Response:
     )
 
 
-async def delete(visit: PageRequest) -> Response:
+async def delete(context: PageRequest) -> Response:
     """Delete the selected alarms after a confirmation."""
-    chosen = visit.form.get("alarm", [])
-    if chosen and visit.field("sure") != "yes":
-        selected_alarms = [await _call_api(visit, "GET", _path(alarm_id)) for alarm_id in chosen]
+    selected = context.form.get("alarm", [])
+    if selected and context.field("sure") != "yes":
+        selected_alarms = [await _call_api(context, "GET", _path(alarm_id)) for alarm_id in selected]
         items = [(alarm_info["alarm_id"], alarm_info["name"]) for alarm_info in selected_alarms]
-        return await show(visit, "confirm-delete.html", kind="alarm", items=items, plural="alarms")
-    await delete_each(chosen, lambda alarm_id: _call_api(visit, "DELETE", _path(alarm_id)))
+        return await show(context, "confirm-delete.html", kind="alarm", items=items, plural="alarms")
+    await delete_each(selected, lambda alarm_id: _call_api(context, "DELETE", _path(alarm_id)))
     return login.redirect(f"{PREFIX}/alarms")

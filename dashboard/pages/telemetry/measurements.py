@@ -105,13 +105,13 @@ def expression(server_id: str, step_s: int) -> str:
 
     The label `counter` holds each series' meter.
     """
-    levels = f'{{__name__=~"ceilometer_(cpu_util|memory_usage)",instance="{server_id}"}}'
-    counts = f'{{__name__=~"ceilometer_(disk_device|network)_.*_bytes",instance="{server_id}"}}'
+    gauges = f'{{__name__=~"ceilometer_(cpu_util|memory_usage)",instance="{server_id}"}}'
+    counters = f'{{__name__=~"ceilometer_(disk_device|network)_.*_bytes",instance="{server_id}"}}'
     window = f"[{max(step_s, RATE_S)}s]"
     # A range includes both ends. Shorten it by 1 ms so that each sample counts in only one step.
     return (
-        f"avg by (counter) (avg_over_time({levels}[{1000 * max(step_s, MEASURED_S) - 1}ms]))"
-        f" or sum by (counter) (rate({counts}{window}))"
+        f"avg by (counter) (avg_over_time({gauges}[{1000 * max(step_s, MEASURED_S) - 1}ms]))"
+        f" or sum by (counter) (rate({counters}{window}))"
     )
 
 
@@ -122,29 +122,29 @@ def volume_expression(volume_info: Mapping[str, Any], step_s: int) -> str:
     of that device belong to another volume.
     """
     window = f"[{max(step_s, RATE_S)}s]"
-    speeds = []
+    rates = []
     for attachment in volume_info["attachments"]:
         if attachment["server_id"] and attachment["device"] and attachment["attached_at"]:
             disk = _selector(
                 f"{attachment['server_id']}-{attachment['device'].removeprefix('/dev/')}"
             )
             since = dt.datetime.fromisoformat(attachment["attached_at"]).replace(tzinfo=dt.UTC)
-            speeds += [
-                f"(rate(ceilometer_disk_device_{way}_bytes{{{disk}}}{window})"
+            rates += [
+                f"(rate(ceilometer_disk_device_{direction}_bytes{{{disk}}}{window})"
                 f" and on () vector(time()) >= {since.timestamp():.0f})"
-                for way in ("read", "write")
+                for direction in ("read", "write")
             ]
-    level = _level("ceilometer_volume_size", _selector(volume_info["id"]), step_s)
-    return f"{level} or sum by (counter) ({' or '.join(speeds)})" if speeds else level
+    gauge = _level("ceilometer_volume_size", _selector(volume_info["id"]), step_s)
+    return f"{gauge} or sum by (counter) ({' or '.join(rates)})" if rates else gauge
 
 
 def bucket_expression(selector: str, step_s: int) -> str:
     """Return one PromQL query for a bucket's series. Traffic samples are deltas."""
-    counts = f'{{__name__=~"ceilometer_storage_containers_(.*_bytes|api_request)",{selector}}}'
+    counters = f'{{__name__=~"ceilometer_storage_containers_(.*_bytes|api_request)",{selector}}}'
     span_s = max(step_s, RATE_S)
     return (
         f"{_level('ceilometer_storage_containers_objects(_size)?', selector, step_s)}"
-        f" or sum by (counter) (sum_over_time({counts}[{1000 * span_s - 1}ms])) / {span_s}"
+        f" or sum by (counter) (sum_over_time({counters}[{1000 * span_s - 1}ms])) / {span_s}"
     )
 
 
@@ -166,87 +166,87 @@ class Time(NamedTuple):
     step_s: int
 
 
-def _time(visit: PageRequest) -> Time:
-    span = SPANS.get(visit.query.get("span", "hour"), SPANS["hour"])
-    end_s = visit.site.env.wall_us() // 1_000_000
+def _time(context: PageRequest) -> Time:
+    span = SPANS.get(context.query.get("span", "hour"), SPANS["hour"])
+    end_s = context.site.env.wall_us() // 1_000_000
     return Time(span, end_s - span.seconds, end_s, max(MEASURED_S, span.seconds // STEPS))
 
 
 def chart_context(
-    kinds: Sequence[ChartSpec], points_by_meter: Mapping[str, list[Point]], time: Time
+    specs: Sequence[ChartSpec], points_by_meter: Mapping[str, list[Point]], time_range: Time
 ) -> dict[str, Any]:
     """Return the template context with the charts that have data."""
     charts = (
         time_series.chart_of(
-            kind.title,
-            [(name, points_by_meter.get(meter, [])) for name, meter in kind.lines.items()],
-            (time.start_s, time.end_s, time.step_s),
-            kind.format_value,
-            top=kind.top,
+            spec.title,
+            [(name, points_by_meter.get(meter, [])) for name, meter in spec.lines.items()],
+            (time_range.start_s, time_range.end_s, time_range.step_s),
+            spec.format_value,
+            top=spec.top,
         )
-        for kind in kinds
+        for spec in specs
     )
     return {
         "charts": [chart for chart in charts if chart is not None],
         "spans": SPANS,
-        "chosen": time.span,
+        "chosen": time_range.span,
     }
 
 
-async def server(visit: PageRequest) -> Response:
+async def server(context: PageRequest) -> Response:
     """Render a server's charts for the last hour, day, week or month."""
-    server_id, time = quote(visit.path_params["server"], safe=""), _time(visit)
+    server_id, time_range = quote(context.path_params["server"], safe=""), _time(context)
     # Keep only characters that IDs contain.
     name = "".join(char for char in server_id if char.isalnum() or char == "-")
     reply, lines = await asyncio.gather(
-        visit.call_api("GET", f"{TOP}/servers/{server_id}", headers=VERSION),
-        _lines(visit, expression(name, time.step_s), time),
+        context.call_api("GET", f"{TOP}/servers/{server_id}", headers=VERSION),
+        _lines(context, expression(name, time_range.step_s), time_range),
     )
     server_info = raise_for_status(COMPUTE, reply).body["server"]
     page_url = server_url(server_info["id"])
     return await show(
-        visit,
+        context,
         "measurements.html",
         server=server_info,
         place=page_url,
-        **chart_context(KINDS, lines, time),
+        **chart_context(KINDS, lines, time_range),
     )
 
 
-async def volume(visit: PageRequest) -> Response:
+async def volume(context: PageRequest) -> Response:
     """Render a volume's charts for the last hour, day, week or month."""
-    name, time = quote(visit.path_params["volume"], safe=""), _time(visit)
-    volume_info = (await volumes.call_api(visit, "GET", f"/volumes/{name}"))["volume"]
-    lines = await _lines(visit, volume_expression(volume_info, time.step_s), time)
+    name, time_range = quote(context.path_params["volume"], safe=""), _time(context)
+    volume_info = (await volumes.call_api(context, "GET", f"/volumes/{name}"))["volume"]
+    lines = await _lines(context, volume_expression(volume_info, time_range.step_s), time_range)
     return await show(
-        visit,
+        context,
         "volume-measurements.html",
         volume=volume_info,
-        **chart_context(VOLUME_CHARTS, lines, time),
+        **chart_context(VOLUME_CHARTS, lines, time_range),
     )
 
 
-async def bucket(visit: PageRequest) -> Response:
+async def bucket(context: PageRequest) -> Response:
     """Render a bucket's charts. A step with a size but no traffic sample counts as idle."""
-    name, time = visit.path_params["bucket"], _time(visit)
-    selector = _selector(f"{visit.session.project_id}_{name}")
-    lines = await _lines(visit, bucket_expression(selector, time.step_s), time)
+    name, time_range = context.path_params["bucket"], _time(context)
+    selector = _selector(f"{context.session.project_id}_{name}")
+    lines = await _lines(context, bucket_expression(selector, time_range.step_s), time_range)
     if not lines:
         # Raise NotFound if the bucket does not exist.
-        await (await bucket_of(visit)).request("HEAD")
+        await (await bucket_of(context)).request("HEAD")
     for meter in REQUESTS.lines.values():
         lines[meter] = [(instant, 60 * value) for instant, value in lines.get(meter, ())]
     idle = {instant: 0.0 for instant, _ in lines.get(f"{BUCKET}objects", ())}
     for meter in (*TRAFFIC.lines.values(), *REQUESTS.lines.values()):
         lines[meter] = sorted((idle | dict(lines.get(meter, ()))).items())
-    charts = chart_context(BUCKET_CHARTS, lines, time)
-    return await show(visit, "bucket-measurements.html", bucket=name, selector=selector, **charts)
+    charts = chart_context(BUCKET_CHARTS, lines, time_range)
+    return await show(context, "bucket-measurements.html", bucket=name, selector=selector, **charts)
 
 
-async def _lines(visit: PageRequest, query: str, time: Time) -> dict[str, list[Point]]:
+async def _lines(context: PageRequest, query: str, time_range: Time) -> dict[str, list[Point]]:
     """Run a range query and return the finite points by meter."""
-    params = {"query": query, "start": time.start_s, "end": time.end_s, "step": time.step_s}
-    reply = await visit.call_api("GET", f"/prometheus/api/v1/query_range?{urlencode(params)}")
+    params = {"query": query, "start": time_range.start_s, "end": time_range.end_s, "step": time_range.step_s}
+    reply = await context.call_api("GET", f"/prometheus/api/v1/query_range?{urlencode(params)}")
     data: Any = raise_for_status(SERVICE, reply).body["data"]
     return {
         series["metric"].get("counter", ""): [

@@ -67,27 +67,27 @@ def month_of(text: str, now: dt.datetime) -> dt.datetime:
     return month_start
 
 
-async def usage(visit: PageRequest) -> Response:
+async def usage(context: PageRequest) -> Response:
     """Render the project's usage and cost for one month."""
-    now = dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1_000_000, dt.UTC)
-    start = month_of(visit.query.get("month", ""), now)
+    now = dt.datetime.fromtimestamp(context.site.env.wall_us() / 1_000_000, dt.UTC)
+    start = month_of(context.query.get("month", ""), now)
     end = (start + dt.timedelta(days=31)).replace(day=1)
     params = {
         "start": start.isoformat(),
         "end": end.isoformat(),
-        "project_id": visit.session.project_id,
+        "project_id": context.session.project_id,
     }
     items: list[Any] = []
     page: Any = {"next": ""}
     for _ in range(PAGES_MAX):
         path = f"/metric/v1/usage?{urlencode(params | {'marker': page['next']})}"
-        page = raise_for_status(SERVICE, await visit.call_api("GET", path)).body
+        page = raise_for_status(SERVICE, await context.call_api("GET", path)).body
         items += page["usage"]
         if page["next"] is None:
             break
     lines = summed(items)
     return await show(
-        visit,
+        context,
         "usage.html",
         lines=lines,
         total_cost=sum((line.cost for line in lines), Decimal()),

@@ -96,7 +96,7 @@ class Alarms:
     ) -> tuple[list[Condition], str | None]:
         """Return the SQL conditions for the filters, and the project to list or None."""
         caller_project = call.identity.project_id
-        conditions, project_id, is_all = list[Condition](), caller_project, False
+        conditions, project_id, all_projects = list[Condition](), caller_project, False
         for field, op, value in filters:
             if field not in FILTERS | {ALL_PROJECTS}:
                 allowed_fields = ", ".join(sorted(FILTERS | {ALL_PROJECTS}))
@@ -104,13 +104,13 @@ class Alarms:
             if op != "eq":
                 raise invalid("op", op, "only operations eq are allowed")
             if field == ALL_PROJECTS:
-                is_all = ALARM_FIELDS["enabled"].read(field, value)
+                all_projects = ALARM_FIELDS["enabled"].read(field, value)
             elif field == "project_id":
                 project_id = value
             else:
                 column, read = ALARM_FIELDS[field]
                 conditions.append(column == read(field, value))
-        if is_all:
+        if all_projects:
             call.allow("telemetry:get_alarms:all_projects", {"project_id": caller_project})
             return conditions, None if project_id == caller_project else project_id
         if project_id != caller_project and restricted_project(call) is not None:
@@ -142,8 +142,8 @@ class Alarms:
         await check_rule(self._service, definition)
         async with self._database.write() as db:
             row = await alarms.create(db, self._service, definition, actor)
-        where = (("Location", call.url("v2", "alarms", row["id"])),)
-        return ApiResponse(alarms.render_alarm(row), headers=where)
+        headers = (("Location", call.url("v2", "alarms", row["id"])),)
+        return ApiResponse(alarms.render_alarm(row), headers=headers)
 
     async def show(self, call: ApiRequest) -> Row:
         """Return one alarm."""

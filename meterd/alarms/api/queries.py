@@ -50,9 +50,9 @@ class Queries:
         if params["filter"]:
             tree = read_json("Filter", params["filter"])
             conditions.append(filtered(tree, fields, project_column, project_id))
-        by = order(read_json("Order-by", params["orderby"] or "[]"), fields)
+        sort_keys = order(read_json("Order-by", params["orderby"] or "[]"), fields)
         async with self._database.read() as db:
-            return await page(db, table, conditions, by, fields, limit=params["limit"])
+            return await page(db, table, conditions, sort_keys, fields, limit=params["limit"])
 
     async def alarms(self, call: ApiRequest) -> list[Any]:
         """List the alarms that match the query."""

@@ -50,12 +50,12 @@ class Quotas:
         params = parse_attributes(REQUEST_BODY, call.body)
         if len(params["quotas"]) != 1:
             raise bad_request("quotas must contain exactly one item, for the alarms resource")
-        project_id, most = params["project_id"], params["quotas"][0]["limit"]
+        project_id, limit = params["project_id"], params["quotas"][0]["limit"]
         of_project = alarms.QUOTAS.c.project_id == project_id
         async with self._database.write() as db:
             await rows.delete(db, alarms.QUOTAS, of_project)
-            await rows.insert(db, alarms.QUOTAS, {"project_id": project_id, "alarms_max": most})
-        return _render_quota(project_id, most)
+            await rows.insert(db, alarms.QUOTAS, {"project_id": project_id, "alarms_max": limit})
+        return _render_quota(project_id, limit)
 
     async def delete(self, call: ApiRequest) -> None:
         """Reset a project's quota to the default."""
@@ -65,5 +65,5 @@ class Quotas:
             await rows.delete(db, alarms.QUOTAS, of_project)
 
 
-def _render_quota(project_id: str, most: int) -> Row:
-    return {"project_id": project_id, "quotas": [{"resource": "alarms", "limit": most}]}
+def _render_quota(project_id: str, limit: int) -> Row:
+    return {"project_id": project_id, "quotas": [{"resource": "alarms", "limit": limit}]}
