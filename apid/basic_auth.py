@@ -12,7 +12,7 @@ import hmac
 from collections import OrderedDict
 
 from authd.credential.access_keys import get_signer
-from authd.login.methods import Attempt, application_credential
+from authd.login.methods import LoginAttempt, application_credential
 from authd.login.scope import Scope
 from authd.service import Service
 from authd.token import tokens
@@ -41,7 +41,9 @@ def basic_authenticator(identity_service: Service, by_token: Authenticate) -> Au
         if until_us > identity_service.now_us():
             return token
         credential = {"id": name, "secret": secret}
-        proof = await application_credential(identity_service, credential, Attempt(request.peer))
+        proof = await application_credential(
+            identity_service, credential, LoginAttempt(request.peer)
+        )
         async with identity_service.database.read() as db:
             token = tokens.encrypt_token(
                 identity_service, await tokens.identity_for(identity_service, db, proof, Scope())

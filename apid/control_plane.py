@@ -25,7 +25,7 @@ from core.api.in_process_client import InProcessClient
 from core.installation import Config, Installation, api_url
 from core.sql.callbacks import Callbacks
 from imaged.image_api import ImageAPI
-from meterd.collection.requests import Requests
+from meterd.collection.requests import RequestCounter
 
 
 class ControlPlane(NamedTuple):
@@ -38,7 +38,7 @@ class ControlPlane(NamedTuple):
     loops: Sequence[Callable[[], Awaitable[None]]]
     checker: Checker
     consoles: ConsoleProxy
-    requests: Requests  # For the caller that mounts the APIs.
+    requests: RequestCounter  # For the caller that mounts the APIs.
 
 
 async def compose(
@@ -50,17 +50,25 @@ async def compose(
     """
     apps_client, callbacks = InProcessClient(), Callbacks()
     network_service = await network.open_networks(identity_service, installation, config, callbacks)
-    image_service = await image.open_images(identity_service, remote, installation, config, callbacks)
-    image_api = ImageAPI(image_service.library)
+    image_service = await image.open_images(
+        identity_service, remote, installation, config, callbacks
+    )
+    image_api = ImageAPI(image_service.service)
     block_service = await block_storage.open_block_storage(
         identity_service, remote, installation, config, image_api, callbacks
     )
     dependencies = compute.ComputeDependencies(
         network_service.api, block_service.api, image_api, apps_client, callbacks
     )
-    compute_service = await compute.open_compute(identity_service, remote, installation, config, dependencies)
-    stack_service = await orchestration.open_stacks(identity_service, installation, config, apps_client)
-    telemetry = await meters.open_meters(identity_service, remote, installation, config, apps_client)
+    compute_service = await compute.open_compute(
+        identity_service, remote, installation, config, dependencies
+    )
+    stack_service = await orchestration.open_orchestration(
+        identity_service, installation, config, apps_client
+    )
+    telemetry = await meters.open_telemetry(
+        identity_service, remote, installation, config, apps_client
+    )
     apps = [
         create_app(identity_service, api_url(config)),
         image_service.app,
@@ -76,18 +84,18 @@ async def compose(
     apps_client.add(*apps)
     loops = [
         lambda: purge.run_forever(identity_service),
-        image_service.worker.run_for_ever,
-        block_service.worker.run_for_ever,
+        image_service.worker.run_forever,
+        block_service.worker.run_forever,
         lambda: stale_exports.run_forever(block_service.service),
-        compute_service.worker.run_for_ever,
-        stack_service.worker.run_for_ever,
+        compute_service.worker.run_forever,
+        stack_service.worker.run_forever,
         *telemetry.loops,
     ]
-    services = Services(compute_service.service, block_service.service, image_service.library)
+    services = Services(compute_service.service, block_service.service, image_service.service)
     return ControlPlane(
         apps,
         loops,
         Checker(services),
         ConsoleProxy(compute_service.service, identity_service.revoked.revoked),
-        Requests(telemetry.service),
+        RequestCounter(telemetry.service),
     )

@@ -19,7 +19,7 @@ from core.http.server import Request, Response
 from core.http.server_certificate import tls_context
 from core.installation import Config
 from core.runtime import daemon
-from core.sql.database import AWAY, Database
+from core.sql.database import UNAVAILABLE_MESSAGE, Database
 from core.sql.outage import PROBE_INTERVAL_S
 from networkd.hostsync.agent_scheduler import HOSTS as NETWORK_HOSTS
 
@@ -69,7 +69,7 @@ async def wait_for_database(
 
 
 async def _respond_unavailable(_request: Request) -> Response:
-    return error_response(Fault(503, AWAY))
+    return error_response(Fault(503, UNAVAILABLE_MESSAGE))
 
 
 async def record_downtime(database: Database, env: Env) -> None:

@@ -10,9 +10,10 @@ from blockd import settings
 from blockd.backup.s3_target import S3Chunks
 from blockd.backup.swift_target import SwiftChunks
 from blockd.contract import Chunks, Nodes
-from computed.remote import Daemons
+from computed.remote import HostAgents
 from core.auth.service_token import ServiceIdentity
-from core.installation import Config, Installation, near_url
+from core.installation import Config, Installation
+from core.installation import local_url as near_url
 from meterd.contract import Measures
 from meterd.service import AccountOf
 from volume.contract import Volumes
@@ -33,7 +34,7 @@ class Remote(NamedTuple):
     volumes_of: Callable[[str], Volumes]
     nodes: Nodes
     chunks: Chunks
-    daemons: Daemons
+    daemons: HostAgents
     measures: Measures
     account_of: AccountOf | None = None
 

@@ -30,7 +30,7 @@ HOST_COLUMNS = {  # The column that holds a host name, by table.
     "compute_told": "host",
     "network_told": "host",
 }
-ENDS = {"block_service": ("", f"@{BACKEND}")}
+NAME_SUFFIXES = {"block_service": ("", f"@{BACKEND}")}
 AGGREGATES = sa.table("compute_aggregate", sa.column("id"), sa.column("hosts", sa.JSON))
 SERVERS = sa.table(
     "compute_server", sa.column("host"), sa.column("old_host"), sa.column("deleted_us")
@@ -62,7 +62,9 @@ async def rename(db: Connection, old: str, new: str) -> None:
     """Rename a host in all tables. Call `check_rename` first. The operation is idempotent."""
     table_names = await _tables(db)
     for table, column, suffix in _columns(table_names):
-        await db.execute(table.update().where(column == old + suffix).values({column: new + suffix}))
+        await db.execute(
+            table.update().where(column == old + suffix).values({column: new + suffix})
+        )
     for row in (
         await rows.fetch_all(db, sa.select(AGGREGATES)) if AGGREGATES.name in table_names else ()
     ):
@@ -94,4 +96,8 @@ def _columns(table_names: set[str]) -> list[tuple[sa.TableClause, sa.ColumnClaus
         sa.table(name, sa.column(HOST_COLUMNS[name]))
         for name in sorted(HOST_COLUMNS.keys() & table_names)
     ]
-    return [(table, table.c[0], suffix) for table in tables for suffix in ENDS.get(table.name, ("",))]
+    return [
+        (table, table.c[0], suffix)
+        for table in tables
+        for suffix in NAME_SUFFIXES.get(table.name, ("",))
+    ]

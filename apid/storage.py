@@ -14,7 +14,7 @@ from volume.contract import Volumes
 from volume.manager import volumes_on
 
 
-async def account_in(store: Store, project_id: str) -> Account:
+async def get_account_usage(store: Store, project_id: str) -> Account:
     """Return a project's object usage, usually from a single listing.
 
     Raises:
@@ -48,7 +48,7 @@ class Storage:
         Raises:
             Unavailable: The store does not respond.
         """
-        return await account_in(self._store, project_id)
+        return await get_account_usage(self._store, project_id)
 
     def close(self) -> None:
         """Close the cluster connections."""

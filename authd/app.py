@@ -51,10 +51,10 @@ async def open_service(
     )
 
     async def follow() -> None:
-        await revocations.follow(database, service.revoked)
+        await revocations.load_new(database, service.revoked)
 
     await follow()
-    database.committed.append(follow)
+    database.commit_hooks.append(follow)
     return service
 
 
@@ -77,7 +77,7 @@ def create_app(service: Service, address: str) -> App:
     """
     return App(
         service.env,
-        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
+        RouteTable(routes_of(service), unimplemented=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.policy,
         authenticate=authenticator(service, TYPE, PREFIX),

@@ -17,10 +17,10 @@ from core.errors import Refused
 from core.http.server import Request
 from core.rpc.service_server import caller_of
 
-CREDENTIALS_MAX = 10_000
+CACHED_CREDENTIALS_MAX = 10_000
 # Token validation is allowed regardless of access rules, as in Keystone's middleware. Clients
 # validate their token to find their project.
-VALIDATION = ("identity", "GET", "/v3/auth/tokens")
+VALIDATE_TOKEN_OPERATION = ("identity", "GET", "/v3/auth/tokens")
 
 
 def token_of(request: Request) -> str | None:
@@ -45,7 +45,7 @@ def authenticator(service: Service, service_type: str, prefix: str) -> Authentic
         if credential not in rules_cache:
             async with service.database.read() as db:
                 rule_rows = await get_access_rules(db, credential)
-            if len(rules_cache) >= CREDENTIALS_MAX:
+            if len(rules_cache) >= CACHED_CREDENTIALS_MAX:
                 rules_cache.clear()
             rules_cache[credential] = tuple(
                 AccessRule(row["service"], row["method"], row["path"]) for row in rule_rows
@@ -64,7 +64,7 @@ def authenticator(service: Service, service_type: str, prefix: str) -> Authentic
             rules = await rules_of(identity.application_credential_id)
             path = request.path.removeprefix(prefix)
             operation = (service_type, request.method, path)
-            if operation != VALIDATION and not permits(rules, *operation):
+            if operation != VALIDATE_TOKEN_OPERATION and not permits(rules, *operation):
                 raise unauthorized()
         return identity
 

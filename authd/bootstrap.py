@@ -34,7 +34,7 @@ NEWER_SERVICES = frozenset(
 )  # Services added after the first release.
 
 
-class Plan(NamedTuple):
+class BootstrapPlan(NamedTuple):
     """The initial data for a cloud. IDs and passwords come from the installation's secrets."""
 
     admin_name: str
@@ -60,7 +60,7 @@ class Plan(NamedTuple):
     operate_url: str = ""
 
 
-async def bootstrap(service: Service, plan: Plan) -> None:
+async def bootstrap(service: Service, plan: BootstrapPlan) -> None:
     """Populate an empty database in one transaction, unless another process did."""
     async with service.database.read() as db:
         if await _is_bootstrapped(db):
@@ -70,10 +70,10 @@ async def bootstrap(service: Service, plan: Plan) -> None:
     async with service.database.write() as db:
         if await _is_bootstrapped(db):
             return
-        await domains.create(db, _project(domains.DEFAULT, "Default", "The default domain"))
-        role_ids = await _roles(service, db)
-        admin_id = await _user(service, db, plan.admin_name, admin_hash)
-        demo_id = await _user(service, db, "demo", demo_hash)
+        await domains.create(db, _project_row(domains.DEFAULT, "Default", "The default domain"))
+        role_ids = await _create_roles(service, db)
+        admin_id = await _create_user(service, db, plan.admin_name, admin_hash)
+        demo_id = await _create_user(service, db, "demo", demo_hash)
         await _add_project(db, plan.admin_project_id, plan.admin_project_name)
         demo_project_id = service.new_id()
         await _add_project(db, demo_project_id, "demo")
@@ -92,15 +92,15 @@ async def bootstrap(service: Service, plan: Plan) -> None:
         await grants.grant(db, demo, ("project", demo_project_id), role_ids["member"])
         await rows.update(db, users.TABLE, admin_id, {"default_project_id": plan.admin_project_id})
         await rows.update(db, users.TABLE, demo_id, {"default_project_id": demo_project_id})
-        await _access_key(service, db, plan, admin_id)
-        await _catalog(service, db, plan)
+        await _create_access_key(service, db, plan, admin_id)
+        await _create_catalog(service, db, plan)
 
 
 async def _is_bootstrapped(db: Connection) -> bool:
     return await rows.by_id(db, project.project, domains.DEFAULT) is not None
 
 
-async def add_new_services(service: Service, plan: Plan) -> None:
+async def add_new_services(service: Service, plan: BootstrapPlan) -> None:
     """Add newer services to the catalog of a cloud created by an earlier release.
 
     A service that an operator disabled stays disabled.
@@ -117,7 +117,9 @@ async def add_new_services(service: Service, plan: Plan) -> None:
                 await _add_service(service, db, plan.region, service_type, name, url)
 
 
-async def update_endpoint_address(identity_service: Service, plan: Plan, former: Collection[str]) -> None:
+async def update_endpoint_address(
+    identity_service: Service, plan: BootstrapPlan, former: Collection[str]
+) -> None:
     """Update the endpoints that point to a `former` HOST:PORT of this cloud.
 
     Other endpoints were set by an operator and stay unchanged.
@@ -133,7 +135,7 @@ async def update_endpoint_address(identity_service: Service, plan: Plan, former:
     new_urls = {
         row["id"]: planned[row["type"]]
         for row in endpoint_rows
-        if row["type"] in planned and is_moved(row["url"], planned[row["type"]], former)
+        if row["type"] in planned and is_at_former_address(row["url"], planned[row["type"]], former)
     }
     if new_urls:
         async with identity_service.database.write() as db:
@@ -141,14 +143,14 @@ async def update_endpoint_address(identity_service: Service, plan: Plan, former:
                 await rows.update(db, endpoint, endpoint_id, {"url": url})
 
 
-def is_moved(current: str, planned: str, former: Collection[str]) -> bool:
+def is_at_former_address(current: str, planned: str, former: Collection[str]) -> bool:
     """Return True if `current` is the `planned` URL at a former address. Pure."""
     old, new = urlsplit(current), urlsplit(planned)
     address_differs = (old.scheme, old.netloc) != (new.scheme, new.netloc)
     return old.path == new.path and old.netloc in former and address_differs
 
 
-def _project(project_id: str, name: str, description: str) -> rows.Row:
+def _project_row(project_id: str, name: str, description: str) -> rows.Row:
     return {
         "id": project_id,
         "name": name,
@@ -161,10 +163,10 @@ def _project(project_id: str, name: str, description: str) -> rows.Row:
 
 async def _add_project(db: Connection, project_id: str, name: str) -> None:
     hierarchy = {"domain_id": domains.DEFAULT, "parent_id": domains.DEFAULT}
-    await projects.create(db, {**_project(project_id, name, ""), **hierarchy})
+    await projects.create(db, {**_project_row(project_id, name, ""), **hierarchy})
 
 
-async def _roles(service: Service, db: Connection) -> dict[str, str]:
+async def _create_roles(service: Service, db: Connection) -> dict[str, str]:
     ids: dict[str, str] = {}
     for name in (*PERSONAS, *OTHER_ROLES):
         ids[name] = service.new_id()
@@ -188,7 +190,7 @@ async def _roles(service: Service, db: Connection) -> dict[str, str]:
     return ids
 
 
-async def _user(service: Service, db: Connection, name: str, hashed: str) -> str:
+async def _create_user(service: Service, db: Connection, name: str, hashed: str) -> str:
     user_id, now_us = service.new_id(), service.now_us()
     await users.create(
         db,
@@ -210,7 +212,9 @@ async def _user(service: Service, db: Connection, name: str, hashed: str) -> str
     return user_id
 
 
-async def _access_key(service: Service, db: Connection, plan: Plan, user_id: str) -> None:
+async def _create_access_key(
+    service: Service, db: Connection, plan: BootstrapPlan, user_id: str
+) -> None:
     """Create the administrator's first S3 key as an ordinary EC2 credential."""
     blob = {"access": plan.access_key, "secret": plan.secret_key}
     await credentials.create(
@@ -227,7 +231,7 @@ async def _access_key(service: Service, db: Connection, plan: Plan, user_id: str
     )
 
 
-def _services(plan: Plan) -> list[tuple[str, str, str]]:
+def _services(plan: BootstrapPlan) -> list[tuple[str, str, str]]:
     """Return the type, name and URL of each service.
 
     Block storage is also listed under its legacy type.
@@ -262,7 +266,7 @@ def _services(plan: Plan) -> list[tuple[str, str, str]]:
     return services
 
 
-async def _catalog(identity_service: Service, db: Connection, plan: Plan) -> None:
+async def _create_catalog(identity_service: Service, db: Connection, plan: BootstrapPlan) -> None:
     await rows.insert(
         db,
         catalog.region,

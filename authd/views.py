@@ -2,7 +2,7 @@
 
 Services validate the same tokens repeatedly, and a token's body changes only when the database
 does. Every commit by this process clears the cache. If other processes share the database, entries
-also expire after `FRESH_US`. A token's validity is still checked on every request.
+also expire after `TTL_US`. A token's validity is still checked on every request.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from authd.service import Service
 
 CACHED_MAX = 1000
-FRESH_US = 2_000_000
+TTL_US = 2_000_000
 
 Key = tuple[str, bool]
 
@@ -22,9 +22,9 @@ class TokenBodyCache:
         self._service = service
         self._bodies: dict[Key, tuple[bytes, int]] = {}
         self.generation = 0
-        service.database.committed.append(self._changed)
+        service.database.commit_hooks.append(self._invalidate)
 
-    async def _changed(self) -> None:
+    async def _invalidate(self) -> None:
         self.generation += 1
         self._bodies.clear()
 
@@ -35,7 +35,7 @@ class TokenBodyCache:
             return None
         body, cached_us = entry
         shared = not self._service.database.sqlite
-        if shared and self._service.now_us() - cached_us > FRESH_US:
+        if shared and self._service.now_us() - cached_us > TTL_US:
             return None
         return body
 

@@ -25,7 +25,7 @@ from core.errors import Refused, Unavailable
 
 TOOLS = {"fio": "fio", "qemu-nbd": "qemu-utils", "nbdkit": "nbdkit"}
 MIB = 1 << 20
-START_S = 10.0
+START_TIMEOUT_S = 10.0
 Announce = Callable[[str], None]
 
 
@@ -33,7 +33,7 @@ class Case(NamedTuple):
     """A workload's title and its fio options."""
 
     title: str
-    words: str
+    fio_options: str
 
 
 # First sequential I/O and reads of a sequentially written volume, then random writes, then reads of
@@ -64,7 +64,7 @@ class Server(NamedTuple):
     pids: list[int]
 
 
-class Line(NamedTuple):
+class CaseResult(NamedTuple):
     """The result of one case on one server.
 
     Rates are in requests per second and times in milliseconds.
@@ -81,7 +81,7 @@ class Line(NamedTuple):
 class BlockReport(NamedTuple):
     """All measurements of one run."""
 
-    lines: list[Line]
+    lines: list[CaseResult]
     memory: dict[str, int]
     setting: dict[str, Any]
 
@@ -115,19 +115,19 @@ def start_baselines(root: Path, size: int) -> Iterator[list[Server]]:
                 disk.truncate(size)
             rest = [str(file)] if argv[0] == "qemu-nbd" else ["file", str(file)]
             process = subprocess.Popen([*argv, str(socket), *rest])
-            stack.callback(_end, process)
-            _wait_for(socket)
+            stack.callback(_terminate, process)
+            _wait_for_socket(socket)
             servers.append(Server(name, f"nbd+unix:///d?socket={socket}", [process.pid]))
         yield servers
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _terminate(process: subprocess.Popen[bytes]) -> None:
     process.terminate()
     process.wait()
 
 
-def _wait_for(socket: Path) -> None:
-    deadline = time.monotonic() + START_S
+def _wait_for_socket(socket: Path) -> None:
+    deadline = time.monotonic() + START_TIMEOUT_S
     while not socket.exists():
         if time.monotonic() > deadline:
             raise Unavailable("NotStarted", f"no server is listening on {socket}")
@@ -162,7 +162,7 @@ def measure(
     rounds: int,
     scratch: Path,
     announce: Announce,
-) -> tuple[list[Line], dict[str, int]]:
+) -> tuple[list[CaseResult], dict[str, int]]:
     """Fill each server, then run every case on each and keep the median round.
 
     Returns:
@@ -173,7 +173,7 @@ def measure(
         fio(server.uri, "--rw=write --bs=1m --iodepth=4 --end_fsync=1", size, 0, scratch)
     lines = []
     for case in CASES:
-        results: dict[str, list[Line]] = {server.name: [] for server in servers}
+        results: dict[str, list[CaseResult]] = {server.name: [] for server in servers}
         for _ in range(rounds):
             for server in servers:
                 announce(f"{case.title}: {server.name}")
@@ -184,20 +184,20 @@ def measure(
     return lines, {server.name: memory_bytes(server.pids) for server in servers if server.pids}
 
 
-def _run_case(server: Server, case: Case, size: int, seconds: float, scratch: Path) -> Line:
+def _run_case(server: Server, case: Case, size: int, seconds: float, scratch: Path) -> CaseResult:
     """Run one case on one server."""
     os.sync()  # Otherwise the previous server's dirty pages would be flushed during this run.
     before = cpu_seconds(server.pids)
-    job = fio(server.uri, case.words, size, seconds, scratch)
+    job = fio(server.uri, case.fio_options, size, seconds, scratch)
     used_s = cpu_seconds(server.pids) - before
     sides = [job[side] for side in ("read", "write") if job[side]["total_ios"]]
     p99_ns = max(
         (side["clat_ns"].get("percentile", {}).get("99.000000", 0) for side in sides), default=0
     )
-    if "fsync" in case.words:
+    if "fsync" in case.fio_options:
         p99_ns += job["sync"]["lat_ns"].get("percentile", {}).get("99.000000", 0)
     requests = max(1, sum(side["total_ios"] for side in sides))
-    return Line(
+    return CaseResult(
         server.name,
         case.title,
         sum(side["iops"] for side in sides),
@@ -223,12 +223,14 @@ def show(report: BlockReport) -> None:
         rows.append(row)
     show_table(ringstack_name, headers, rows)
     for name in names[1:]:
-        show_table(name, headers[:5], [[case.title, *cells(results[name, case.title])] for case in CASES])
+        show_table(
+            name, headers[:5], [[case.title, *cells(results[name, case.title])] for case in CASES]
+        )
     for name, size in report.memory.items():
         print(f"memory of {name}: {size / MIB:.0f} MiB")
 
 
-def cells(line: Line) -> list[str]:
+def cells(line: CaseResult) -> list[str]:
     """Format a result's figures as table cells."""
     cpu = "-" if line.cpu_ms is None else f"{line.cpu_ms:.3f}"
     return [number_text(line.rate), number_text(line.megabytes_s), number_text(line.p99_ms), cpu]

@@ -11,14 +11,14 @@ import time
 from typing import Any, NamedTuple
 
 from bench.quantile import percentiles_ms
-from cli.api_client import OpenStack, until
+from cli.api_client import OpenStack, poll_until
 from cli.cloud.default_resources import IMAGE, PRIVATE
 from core.errors import NotFound, Refused
 
 COMPUTE, NETWORK, IMAGES = "/compute/v2.1", "/network/v2.0", "/image/v2/images"
 VOLUMES = "/volume/v3/volumes"
-STEP_S = 120.0
-NOVA_S = 8.6  # Median boot plus delete time published by Nova's CI.
+STEP_TIMEOUT_S = 120.0
+NOVA_MEDIAN_S = 8.6  # Median boot plus delete time published by Nova's CI.
 
 
 class Figure(NamedTuple):
@@ -42,18 +42,21 @@ async def bench(cloud: OpenStack, sizes_gb: tuple[int, ...], count: int) -> list
         RingstackError: An API call or a boot fails.
     """
     await cloud.log_in()
-    guest_image_id = await _id(cloud, IMAGES, "images", IMAGE)
-    network = await _id(cloud, f"{NETWORK}/networks", "networks", PRIVATE)
+    guest_image_id = await _find_id(cloud, IMAGES, "images", IMAGE)
+    network = await _find_id(cloud, f"{NETWORK}/networks", "networks", PRIVATE)
     figures = []
     for size_gb in sizes_gb:
-        flavor = await _flavor(cloud, size_gb)
-        image = await _larger(cloud, guest_image_id, size_gb)
+        flavor = await _create_flavor(cloud, size_gb)
+        image = await _create_resized_image(cloud, guest_image_id, size_gb)
         try:
             times = [await _boot_and_delete(cloud, image, flavor, network) for _ in range(count)]
         finally:
             await cloud.call("DELETE", f"{COMPUTE}/flavors/{flavor}")
             await cloud.call("DELETE", f"{IMAGES}/{image}")
-        boots, totals = [durations[0] for durations in times], [sum(durations) for durations in times]
+        boots, totals = (
+            [durations[0] for durations in times],
+            [sum(durations) for durations in times],
+        )
         figures.append(
             Figure(
                 size_gb,
@@ -66,14 +69,14 @@ async def bench(cloud: OpenStack, sizes_gb: tuple[int, ...], count: int) -> list
     return figures
 
 
-async def _id(cloud: OpenStack, path: str, kind: str, name: str) -> str:
+async def _find_id(cloud: OpenStack, path: str, kind: str, name: str) -> str:
     resource = await cloud.find_by_name(path, kind, name)
     if resource is None:
         raise NotFound("NoSuchThing", f"{name} was not found in the cloud's {kind}")
     return str(resource["id"])
 
 
-async def _larger(cloud: OpenStack, guest_image_id: str, size_gb: int) -> str:
+async def _create_resized_image(cloud: OpenStack, guest_image_id: str, size_gb: int) -> str:
     """Create a copy of the guest image with the given size, by way of a volume."""
     attributes = {"name": "bench", "size": size_gb, "imageRef": guest_image_id}
     volume = (await cloud.call("POST", VOLUMES, {"volume": attributes}))["volume"]["id"]
@@ -86,17 +89,17 @@ async def _larger(cloud: OpenStack, guest_image_id: str, size_gb: int) -> str:
         return True if current_status == status else None
 
     path = f"{VOLUMES}/{volume}"
-    await until(lambda: is_(path, "available"), "a volume of the image", STEP_S)
+    await poll_until(lambda: is_(path, "available"), "a volume of the image", STEP_TIMEOUT_S)
     upload = {"image_name": "bench", "disk_format": "raw", "container_format": "bare"}
     response = await cloud.call("POST", f"{path}/action", {"os-volume_upload_image": upload})
     image = str(response["os-volume_upload_image"]["image_id"])
-    await until(lambda: is_(f"{IMAGES}/{image}", "active"), "the image", STEP_S)
-    await until(lambda: is_(path, "available"), "the volume", STEP_S)
+    await poll_until(lambda: is_(f"{IMAGES}/{image}", "active"), "the image", STEP_TIMEOUT_S)
+    await poll_until(lambda: is_(path, "available"), "the volume", STEP_TIMEOUT_S)
     await cloud.call("DELETE", path)
     return image
 
 
-async def _flavor(cloud: OpenStack, disk_gb: int) -> str:
+async def _create_flavor(cloud: OpenStack, disk_gb: int) -> str:
     attributes = {"name": f"bench-{disk_gb}", "vcpus": 1, "ram": 192, "disk": disk_gb}
     body = await cloud.call("POST", f"{COMPUTE}/flavors", {"flavor": attributes})
     return str(body["flavor"]["id"])
@@ -130,11 +133,11 @@ async def _boot_and_delete(
         return None
 
     try:
-        await until(active, "the boot", STEP_S)
+        await poll_until(active, "the boot", STEP_TIMEOUT_S)
         booted = time.monotonic()
     finally:
         await cloud.call("DELETE", path)
-    await until(gone, "the deletion", STEP_S)
+    await poll_until(gone, "the deletion", STEP_TIMEOUT_S)
     return booted - began, time.monotonic() - booted
 
 
@@ -149,5 +152,5 @@ def show(figures: list[Figure]) -> None:
             f"{figure.boot_max_s:>8.2f} s {figure.both_p50_s:>16.2f} s"
         )
     print(
-        f"Nova's own gate publishes a median of {NOVA_S} s for boot + delete, by the same method."
+        f"Nova's own gate publishes a median of {NOVA_MEDIAN_S} s for boot + delete, by the same method."
     )

@@ -153,7 +153,7 @@ def measure(
         announce("measuring the machine's hardware limits")
         bounds = ceilings.measure(root)
         announce("starting a cloud")
-        installation = stack.enter_context(cloud(data, root))
+        installation = stack.enter_context(open_cloud(data, root))
         targets = target.targets_of(installation, apis, disposable=data is None)
         announce("starting the peer")
         peer_targets = stack.enter_context(peer(root))
@@ -161,7 +161,7 @@ def measure(
         figures = uvloop.run(ObjectBench(targets, plan, announce).run())
         memory = {each.name: each.memory_bytes() for each in targets}
         file_system = ceilings.file_system_of(installation.data)
-        run_settings = report.setting(plan.seconds, plan.rounds, file_system=file_system)
+        run_settings = report.run_settings(plan.seconds, plan.rounds, file_system=file_system)
         names = [each.name for each in peer_targets]
     return report.Report(figures, bounds, memory, run_settings, peer="".join(names))
 
@@ -209,7 +209,7 @@ def s3_peer(url: str, pids: tuple[int, ...]) -> Peer:
 
 
 @contextmanager
-def cloud(data: Path | None, root: Path) -> Iterator[Installation]:
+def open_cloud(data: Path | None, root: Path) -> Iterator[Installation]:
     """Yield the running cloud in `data`, or start a temporary one under `root`."""
     from bench.target import temporary_cloud
 
@@ -296,10 +296,12 @@ def block(
         announce = stack.enter_context(progress(quiet=as_json))
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch, prefix="bench-")))
         announce("starting a cloud")
-        installation = stack.enter_context(cloud(data, root))
+        installation = stack.enter_context(open_cloud(data, root))
         name = f"bench-{os.getpid()}"
         stack.enter_context(volume.scratch_volume(installation, name, size))
-        attachment = volume.connect(installation, name, read_only=False, snapshot=None, at=None)
+        attachment = volume.ensure_attachment(
+            installation, name, read_only=False, snapshot=None, at=None
+        )
         stack.callback(volume.end_attachment, installation, attachment)
         supervisor = installation.supervisor_pid()
         servers = [
@@ -320,7 +322,7 @@ def block(
             announce=announce,
         )
         file_system = ceilings.file_system_of(installation.data)
-        run_settings = report.setting(seconds, rounds, file_system=file_system, size_gib=size)
+        run_settings = report.run_settings(seconds, rounds, file_system=file_system, size_gib=size)
     result = blocks.BlockReport(lines, memory, run_settings)
     if as_json:
         click.echo(json.dumps(result.to_json(), indent=2))
@@ -376,7 +378,7 @@ def identity(
         announce = stack.enter_context(progress(quiet=as_json))
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch, prefix="bench-")))
         announce("starting a cloud")
-        installation = stack.enter_context(cloud(data, root))
+        installation = stack.enter_context(open_cloud(data, root))
         values = local_variables(installation)
         accounts = [
             load.Account(
@@ -437,9 +439,9 @@ def mixed(
         announce = stack.enter_context(progress(quiet=as_json))
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch, prefix="bench-")))
         announce("starting a cloud")
-        installation = stack.enter_context(cloud(data, root))
+        installation = stack.enter_context(open_cloud(data, root))
         (target,) = targets_of(installation, (S3,), disposable=data is None)
-        container = load.new_container()
+        container = load.new_container_name()
         announce("storing the objects")
         uvloop.run(load.prepare(target, container))
         try:

@@ -37,7 +37,7 @@ from core.auth.policy import Policy
 from core.auth.token import audit_text
 from core.http.server import Request, Response
 from core.real import RealEnv
-from core.runtime.daemon import collect_rarely
+from core.runtime.daemon import tune_gc
 from core.sql.database import Connection, Database
 from core.sql.rows import Row, insert, update
 from networkd.port_api import PortAPI
@@ -49,7 +49,7 @@ CLAIM = {"VCPU": 1, "MEMORY_MB": 512, "DISK_GB": 1}
 PROJECT = "d" * 32
 
 
-def identity(env: RealEnv) -> Identity:
+def admin_identity(env: RealEnv) -> Identity:
     """Return an administrator identity in the benchmark's project."""
     now_us = env.wall_us()
     return Identity(
@@ -82,7 +82,7 @@ def server_row(service: Service, number: int, host: str, flavor: Row) -> Row:
         1,
         1,
     )
-    caller = _Caller(identity(service.env))  # type: ignore[arg-type]
+    caller = _Caller(admin_identity(service.env))  # type: ignore[arg-type]
     row = transaction.server_row(service, caller, spec, name=f"server-{number}", keypair=None)  # type: ignore[arg-type]
     return row | {
         "number": number,
@@ -121,10 +121,10 @@ async def fill(service: Service, host_count: int, server_count: int) -> None:
     for start in range(0, server_count, BATCH):
         numbers = range(start, min(start + BATCH, server_count))
         async with service.database.write() as db:
-            await _add(db, service, numbers, ids, flavor)
+            await _insert_servers(db, service, numbers, ids, flavor)
 
 
-async def _add(
+async def _insert_servers(
     db: Connection, service: Service, numbers: range, ids: list[str], flavor: Row
 ) -> None:
     """Insert servers in bulk, because their creation is not being measured."""
@@ -132,7 +132,7 @@ async def _add(
     for number in numbers:
         host_index = number % len(ids)
         row = server_row(service, number + 1, f"host-{host_index:04}", flavor)
-        for table, part in parts_of(service, row, ids[host_index]):
+        for table, part in rows_for_server(service, row, ids[host_index]):
             rows_by_table.setdefault(table, []).append(part)
     for table, parts in rows_by_table.items():
         await db.execute(sa.insert(table), parts)
@@ -146,7 +146,7 @@ async def _add(
         )
 
 
-def parts_of(service: Service, row: Row, host_id: str) -> Iterator[tuple[sa.Table, Row]]:
+def rows_for_server(service: Service, row: Row, host_id: str) -> Iterator[tuple[sa.Table, Row]]:
     """Yield the rows of a server, its allocations, one interface and one disk."""
     now_us = service.now_us()
     yield servers.TABLE, row
@@ -169,7 +169,7 @@ def parts_of(service: Service, row: Row, host_id: str) -> Iterator[tuple[sa.Tabl
     yield servers.DISKS, disk | {"server_id": row["id"]}
 
 
-async def schedules(service: Service) -> list[float]:
+async def measure_scheduling(service: Service) -> list[float]:
     """Schedule `ROUNDS` servers and return each duration in milliseconds."""
     flavor, durations_ms = flavor_row(service), []
     for number in range(ROUNDS):
@@ -185,9 +185,9 @@ async def schedules(service: Service) -> list[float]:
     return durations_ms
 
 
-async def lists(service: Service) -> list[float]:
+async def measure_listing(service: Service) -> list[float]:
     """List 1,000 servers repeatedly and return each duration in milliseconds."""
-    caller = identity(service.env)  # type: ignore[arg-type]
+    caller = admin_identity(service.env)  # type: ignore[arg-type]
 
     async def authenticate(request: Request) -> Identity:
         del request
@@ -225,8 +225,8 @@ async def measure(directory: Path, host_count: int, server_count: int) -> None:
     await prepare(service)
     await fill(service, host_count, server_count)
     for name, values in (
-        ("schedule", await schedules(service)),
-        ("list of 1,000", await lists(service)),
+        ("schedule", await measure_scheduling(service)),
+        ("list of 1,000", await measure_listing(service)),
     ):
         print(f"{name}: p50 {quantile(values, 0.5):.1f} ms, p99 {quantile(values, 0.99):.1f} ms")
     print(f"memory: {resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024:.0f} MiB")
@@ -240,7 +240,7 @@ def main() -> None:
     parser.add_argument("--servers", type=int, default=10_000)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
-        collect_rarely()  # As in the daemon.
+        tune_gc()  # As in the daemon.
         uvloop.run(measure(Path(directory), options.hosts, options.servers))
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from bench.load import Tally, run
+from bench.load import LoadStats, run
 from bench.processes import cpu_seconds, memory_bytes
 from bench.quantile import percentiles_ms
 from cli.object_client.connection import Failed, Pool, Response
@@ -25,7 +25,7 @@ from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.keyring import Keyring
 from core.auth.revocation import USER, Revocation, RevocationList
-from core.auth.token import NONCE_BYTES, key_of, seal
+from core.auth.token import NONCE_BYTES, encrypt_identity, key_of
 from core.env import Env
 
 OFFLINE_COUNT = 40_000
@@ -157,7 +157,7 @@ async def measure(account: Account, *, seconds: float, connections: int) -> list
                 seconds=seconds,
             )
             used = (cpu_seconds(account.pids) - cpu) / stats.seconds
-            figures.append(figure(account.name, case, stats, used))
+            figures.append(make_figure(account.name, case, stats, used))
     finally:
         client.close()
     if not any(result.rate for result in figures):
@@ -165,39 +165,40 @@ async def measure(account: Account, *, seconds: float, connections: int) -> list
     return figures
 
 
-def figure(service: str, case: str, stats: Tally, cpu_share: float) -> Figure:
+def make_figure(service: str, case: str, stats: LoadStats, cpu_share: float) -> Figure:
     """Convert a tally to a figure."""
     p50_ms, p99_ms = percentiles_ms(stats.latencies)
     return Figure(service, case, stats.rate, p50_ms, p99_ms, sum(stats.errors.values()), cpu_share)
 
 
-class _Keys(Keyring):
+class _MemoryKeyring(Keyring):
     """An in-memory keyring with one key."""
 
     def __init__(self, secret: bytes) -> None:
         super().__init__(Path("/nonexistent"))
-        self.only = key_of(secret)
-        self.keys = {self.only.print: self.only}
+        self.key = key_of(secret)
+        self.keys = {self.key.fingerprint: self.key}
 
 
-def offline(env: Env, count: int = OFFLINE_COUNT) -> list[Figure]:
+def measure_offline(env: Env, count: int = OFFLINE_COUNT) -> list[Figure]:
     """Measure offline verification in this process, on one core.
 
     One case verifies `count` distinct tokens, and the other verifies one token `count` times.
     """
-    keys = _Keys(env.random_bytes(32))
+    keys = _MemoryKeyring(env.random_bytes(32))
     revoked = RevocationList()
     for number in range(REVOCATIONS):
         revoked.add(Revocation(number, USER, env.random_bytes(16).hex(), 1))
     now_us = env.wall_us()
     tokens = [
-        seal(keys.only, env.random_bytes(NONCE_BYTES), typical(env, now_us)) for _ in range(count)
+        encrypt_identity(keys.key, env.random_bytes(NONCE_BYTES), typical_identity(env, now_us))
+        for _ in range(count)
     ]
     verifier = Authenticator(env, keys, revoked)
     gc.collect()
     figures = []
     for case, presented in (("offline, new", tokens), ("offline, known", tokens[:1] * count)):
-        stats = Tally()
+        stats = LoadStats()
         clock = time.perf_counter
         started = clock()
         for token in presented:
@@ -205,11 +206,11 @@ def offline(env: Env, count: int = OFFLINE_COUNT) -> list[Figure]:
             verifier.verify(token)
             stats.latencies.append(clock() - began)
         stats.seconds = clock() - started
-        figures.append(figure("ringstack", case, stats, 1.0))
+        figures.append(make_figure("ringstack", case, stats, 1.0))
     return figures
 
 
-def typical(env: Env, now_us: int) -> Identity:
+def typical_identity(env: Env, now_us: int) -> Identity:
     """Return the identity of a typical project member."""
     return Identity(
         user_id=env.random_bytes(16).hex(),
@@ -264,7 +265,7 @@ def bench(env: Env, accounts: list[Account], *, seconds: float, connections: int
 
     figures = uvloop.run(everybody())
     memory = {account.name: memory_bytes(account.pids) for account in accounts}
-    return Report(figures + offline(env), memory)
+    return Report(figures + measure_offline(env), memory)
 
 
 def show(report: Report) -> None:

@@ -12,8 +12,8 @@ from functools import lru_cache
 from bench.figure import KIB, MIB
 
 KEY_COUNT = 1000
-SMALL, MIDDLE, LARGE = 4 * KIB, 64 * KIB, MIB
-SMALL_PERCENT, MIDDLE_PERCENT = 70, 25
+SMALL, MEDIUM, LARGE = 4 * KIB, 64 * KIB, MIB
+SMALL_PERCENT, MEDIUM_PERCENT = 70, 25
 VARIANTS = 8
 
 
@@ -28,7 +28,7 @@ def key_size(number: int) -> int:
     percent = int.from_bytes(draw, "big") % 100
     if percent < SMALL_PERCENT:
         return SMALL
-    return MIDDLE if percent < SMALL_PERCENT + MIDDLE_PERCENT else LARGE
+    return MEDIUM if percent < SMALL_PERCENT + MEDIUM_PERCENT else LARGE
 
 
 def key_body(number: int) -> bytes:

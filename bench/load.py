@@ -18,47 +18,48 @@ from cli.object_client.connection import Failed, Response
 Action = Callable[[int], Awaitable[Response]]
 Check = Callable[[int, Response], str | None]
 
-FAILURES_IN_A_ROW_MAX = 50
+CONSECUTIVE_FAILURES_MAX = 50
 
 
-class Tally:
+class LoadStats:
     """The latencies of successful responses in seconds, and error counts by reason."""
 
     def __init__(self) -> None:
         self.latencies = array("d")
         self.errors: Counter[str] = Counter()
         self.seconds = 0.0
-        self.done: list[int] = []  # The numbers of the successful operations.
+        self.succeeded: list[int] = []  # The numbers of the successful operations.
 
     @property
     def rate(self) -> float:
         """Successful operations per second."""
         return len(self.latencies) / self.seconds if self.seconds else 0.0
 
-    def add(self, other: Tally) -> None:
+    def add(self, other: LoadStats) -> None:
         """Merge another round of the same case into this tally."""
         self.latencies.extend(other.latencies)
         self.errors.update(other.errors)
         self.seconds += other.seconds
-        self.done += other.done
+        self.succeeded += other.succeeded
 
 
 async def run(
     action: Action, check: Check, numbers: Iterator[int], *, connections: int, seconds: float
-) -> Tally:
+) -> LoadStats:
     """Run `action` for each of `numbers` until `seconds` have elapsed."""
-    stats = Tally()
+    stats = LoadStats()
     started = time.perf_counter()
     workers = [
-        _work(action, check, numbers, stats, deadline=started + seconds) for _ in range(connections)
+        _run_connection(action, check, numbers, stats, deadline=started + seconds)
+        for _ in range(connections)
     ]
     await asyncio.gather(*workers)
     stats.seconds = time.perf_counter() - started
     return stats
 
 
-async def _work(
-    action: Action, check: Check, numbers: Iterator[int], stats: Tally, *, deadline: float
+async def _run_connection(
+    action: Action, check: Check, numbers: Iterator[int], stats: LoadStats, *, deadline: float
 ) -> None:
     clock = time.perf_counter
     failures = 0
@@ -76,9 +77,9 @@ async def _work(
             if problem is None:
                 failures = 0
                 stats.latencies.append(ended - began)
-                stats.done.append(number)
+                stats.succeeded.append(number)
             else:
                 failures += 1
                 stats.errors[problem] += 1
-        if ended >= deadline or failures >= FAILURES_IN_A_ROW_MAX:
+        if ended >= deadline or failures >= CONSECUTIVE_FAILURES_MAX:
             return

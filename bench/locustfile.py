@@ -29,10 +29,10 @@ CONTAINER = os.environ["BENCH_CONTAINER"]
 ENDPOINT = os.environ["AWS_ENDPOINT_URL"]
 KEYS = Zipf(KEY_COUNT)
 LIST_LIMIT = 100
-GONE = 404
+NOT_FOUND = 404
 
 
-class Mixed(FastHttpUser):
+class MixedUser(FastHttpUser):
     """The request mix. Subclasses build the requests for each API."""
 
     abstract = True
@@ -40,7 +40,7 @@ class Mixed(FastHttpUser):
     wait_time = constant(0)
     api = ""
 
-    def send(
+    def build_request(
         self, method: str, name: str, body: bytes = b"", query: Mapping[str, str] | None = None
     ) -> tuple[str, dict[str, str]]:
         """Return the path and headers of a request."""
@@ -59,7 +59,7 @@ class Mixed(FastHttpUser):
 
         `judge` returns an error message for a bad response, or "".
         """
-        path, headers = self.send(method, name, body, query)
+        path, headers = self.build_request(method, name, body, query)
         kind = "LIST" if query else method
         with self.client.request(
             method,
@@ -81,7 +81,7 @@ class Mixed(FastHttpUser):
         number = KEYS.rank(random.random())
 
         def judge(response: Any) -> str:
-            if response.status_code == GONE:
+            if response.status_code == NOT_FOUND:
                 response.request_meta["name"] = f"GET {self.api} (deleted)"
                 return ""
             if response.status_code != 200:
@@ -94,37 +94,37 @@ class Mixed(FastHttpUser):
     def put(self) -> None:
         """Write a popular object."""
         number = KEYS.rank(random.random())
-        self.request("PUT", key_name(number), body=key_body(number), judge=_stored)
+        self.request("PUT", key_name(number), body=key_body(number), judge=_check_put)
 
     @task(5)
     def list(self) -> None:
         """List a short page from a random position."""
         after = key_name(random.randrange(KEY_COUNT))
-        self.request("GET", "", query=self.listing(after), judge=_listed)
+        self.request("GET", "", query=self.listing_query(after), judge=_check_list)
 
     @task(5)
     def delete(self) -> None:
         """Delete a popular object, which may already be deleted."""
-        self.request("DELETE", key_name(KEYS.rank(random.random())), judge=_deleted)
+        self.request("DELETE", key_name(KEYS.rank(random.random())), judge=_check_delete)
 
-    def listing(self, after: str) -> Mapping[str, str]:
+    def listing_query(self, after: str) -> Mapping[str, str]:
         """Return the query parameters for a listing."""
         raise NotImplementedError
 
 
-def _stored(response: Any) -> str:
+def _check_put(response: Any) -> str:
     return "" if response.status_code in {200, 201} else f"status {response.status_code}"
 
 
-def _listed(response: Any) -> str:
+def _check_list(response: Any) -> str:
     return "" if response.status_code == 200 else f"status {response.status_code}"
 
 
-def _deleted(response: Any) -> str:
-    return "" if response.status_code in {204, GONE} else f"status {response.status_code}"
+def _check_delete(response: Any) -> str:
+    return "" if response.status_code in {204, NOT_FOUND} else f"status {response.status_code}"
 
 
-class S3User(Mixed):
+class S3User(MixedUser):
     """A user that sends signed S3 requests."""
 
     api = "s3"
@@ -135,7 +135,7 @@ class S3User(Mixed):
         region=os.environ["AWS_DEFAULT_REGION"],
     )
 
-    def send(
+    def build_request(
         self, method: str, name: str, body: bytes = b"", query: Mapping[str, str] | None = None
     ) -> tuple[str, dict[str, str]]:
         """Return the path and headers, signed with the SHA-256 of the body."""
@@ -150,12 +150,12 @@ class S3User(Mixed):
         )
         return f"{path}?{text}" if text else path, fields
 
-    def listing(self, after: str) -> Mapping[str, str]:
+    def listing_query(self, after: str) -> Mapping[str, str]:
         """Return the query parameters for ListObjectsV2."""
         return {"list-type": "2", "start-after": after, "max-keys": str(LIST_LIMIT)}
 
 
-class SwiftUser(Mixed):
+class SwiftUser(MixedUser):
     """A user that sends Swift requests with a token."""
 
     api = "swift"
@@ -175,7 +175,7 @@ class SwiftUser(Mixed):
         self.fields = {"X-Auth-Token": response.headers["X-Auth-Token"]}
         self.base = response.headers["X-Storage-Url"].removeprefix(ENDPOINT)
 
-    def send(
+    def build_request(
         self, method: str, name: str, body: bytes = b"", query: Mapping[str, str] | None = None
     ) -> tuple[str, dict[str, str]]:
         """Return the path and the headers with the token."""
@@ -183,6 +183,6 @@ class SwiftUser(Mixed):
         path = f"{self.base}/{CONTAINER}/{name}" if name else f"{self.base}/{CONTAINER}"
         return f"{path}?{encode_query(query)}" if query else path, self.fields
 
-    def listing(self, after: str) -> Mapping[str, str]:
+    def listing_query(self, after: str) -> Mapping[str, str]:
         """Return the query parameters for a JSON listing."""
         return {"format": "json", "marker": after, "limit": str(LIST_LIMIT)}

@@ -29,7 +29,7 @@ from bench import compute
 from bench.figure import GET, KIB, PUT, Case
 from bench.quantile import percentiles_ms
 from bench.target import S3, Target, targets_of, temporary_cloud
-from bench.work import SmallWork
+from bench.work import SmallObjectWorkload
 from cli.object_client.connection import Failed
 from computed.agent.meters import open_meters
 from computed.agent.readings import DISK_METERS, INTERFACE_METERS, MEMORY_METERS, Statistics
@@ -47,7 +47,7 @@ SIZE = 4 * KIB
 CONNECTIONS = 4
 CONTAINER = "bench-metering"
 INTERVAL_S = 60  # Each host's reporting interval, per the cloud's settings.
-BEGIN_S = 5
+REPORTER_STARTUP_S = 5
 Taps = Mapping[str, str]  # Tap device names by server ID.
 
 
@@ -140,10 +140,10 @@ class Comparison:
     def __init__(self, target: Target, seconds: float) -> None:
         bodies = [random.Random(seed).randbytes(SIZE) for seed in range(16)]
         self._target, self._seconds = target, seconds
-        self._work = SmallWork(target, CONTAINER, bodies, prefix="small", seed=1)
+        self._workload = SmallObjectWorkload(target, CONTAINER, bodies, prefix="small", seed=1)
         self._figures: dict[tuple[str, str], list[Figure]] = defaultdict(list)
 
-    async def round(self, label: str) -> None:
+    async def run_round(self, label: str) -> None:
         """Run one round of PUTs of new objects, then GETs of random existing ones.
 
         Raises:
@@ -152,7 +152,7 @@ class Comparison:
         for operation in (PUT, GET):
             self._target.client.disconnect()
             before_s = self._target.cpu_seconds()
-            stats = await self._work.round(Case(operation, SIZE, CONNECTIONS), self._seconds)
+            stats = await self._workload.round(Case(operation, SIZE, CONNECTIONS), self._seconds)
             if stats.errors or not stats.latencies:
                 raise Failed("Errors", str(dict(stats.errors)))
             cpu_ms = 1000 * (self._target.cpu_seconds() - before_s) / len(stats.latencies)
@@ -180,14 +180,14 @@ async def measure(
         comparison = Comparison(target, seconds)
         # Warm up, because the first report costs more than later ones.
         with reporting(installation, hosts):
-            await asyncio.sleep(INTERVAL_S + BEGIN_S)
+            await asyncio.sleep(INTERVAL_S + REPORTER_STARTUP_S)
         for with_telemetry in rounds:
             if with_telemetry:
                 with reporting(installation, hosts):
-                    await asyncio.sleep(BEGIN_S)
-                    await comparison.round("with telemetry")
+                    await asyncio.sleep(REPORTER_STARTUP_S)
+                    await comparison.run_round("with telemetry")
             else:
-                await comparison.round("without telemetry")
+                await comparison.run_round("without telemetry")
         comparison.show()
 
 

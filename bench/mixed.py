@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 from bench import load
 from bench.key import KEY_COUNT, key_body, key_name
-from bench.object import remove
+from bench.object import remove_container
 from bench.target import Target
 from cli.cloud.env import local_variables
 from cli.object_client.clients import Client
@@ -30,10 +30,10 @@ from core.installation import Installation
 ROOT = Path(__file__).parent.parent
 REQUIREMENTS = ROOT / "requirements-bench.txt"
 FILL_CONNECTIONS = 16
-STOP_S = 60
+STOP_TIMEOUT_S = 60
 
 
-class Line(NamedTuple):
+class RequestResult(NamedTuple):
     """The results for one request type on one API. Latencies are in milliseconds."""
 
     what: str
@@ -47,7 +47,7 @@ class Line(NamedTuple):
 class MixedReport(NamedTuple):
     """The results of a run. `cpu_ms` is the server processes' CPU time per request."""
 
-    lines: list[Line]
+    lines: list[RequestResult]
     seconds: float
     clients: int
     cpu_ms: float
@@ -117,10 +117,10 @@ async def prepare(target: Target, container: str) -> None:
 async def clean(target: Target, container: str) -> None:
     """Empty and delete the container."""
     async with target.client:
-        await remove(target, container)
+        await remove_container(target, container)
 
 
-def new_container() -> str:
+def new_container_name() -> str:
     """Return a random container name."""
     return f"bench-mixed-{secrets.token_hex(4)}"
 
@@ -132,7 +132,7 @@ def run(
     cpu = target.cpu_seconds()
     entries, reasons = run_locust(installation, container, seconds=seconds, clients=clients)
     cpu = target.cpu_seconds() - cpu
-    lines = [line_of(entry) for entry in sorted(entries, key=lambda entry: str(entry["name"]))]
+    lines = [result_of(entry) for entry in sorted(entries, key=lambda entry: str(entry["name"]))]
     requests = sum(line.requests for line in lines)
     cpu_ms = 1000 * cpu / requests if requests else 0.0
     return MixedReport(lines, seconds, clients, cpu_ms, target.memory_bytes(), reasons)
@@ -163,18 +163,18 @@ def run_locust(
             text=True,
             check=False,
             cwd=ROOT,
-            timeout=seconds + STOP_S,
+            timeout=seconds + STOP_TIMEOUT_S,
             env=environment,
         )
         try:
-            return json.loads(process.stdout), failures_in(Path(directory) / "run_failures.csv")
+            return json.loads(process.stdout), read_failures(Path(directory) / "run_failures.csv")
         except (json.JSONDecodeError, OSError):
             raise Failed(
                 "LocustFailed", f"locust: {failure_reason(process.returncode, process.stderr)}"
             ) from None
 
 
-def failures_in(path: Path) -> dict[str, int]:
+def read_failures(path: Path) -> dict[str, int]:
     """Parse locust's failure CSV into counts by reason."""
     with path.open(newline="") as file:
         return {
@@ -183,12 +183,12 @@ def failures_in(path: Path) -> dict[str, int]:
         }
 
 
-def line_of(entry: dict[str, Any]) -> Line:
+def result_of(entry: dict[str, Any]) -> RequestResult:
     """Convert a locust statistics entry to a report line."""
     requests = int(entry["num_requests"])
     span = float(entry["last_request_timestamp"] or 0) - float(entry["start_time"] or 0)
     times = {float(ms): int(number) for ms, number in entry["response_times"].items()}
-    return Line(
+    return RequestResult(
         str(entry["name"]),
         requests,
         int(entry["num_failures"]),

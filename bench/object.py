@@ -32,10 +32,10 @@ from bench.figure import (
     Figure,
     size_text,
 )
-from bench.load import Tally
+from bench.load import LoadStats
 from bench.quantile import percentiles_ms
 from bench.target import Target
-from bench.work import ListingWork, SmallWork, StreamWork, Work
+from bench.work import ListingWorkload, SmallObjectWorkload, StreamWorkload, Workload
 from cli.object_client.connection import Response
 
 SIZES = {"4k": 4 * KIB, "64k": 64 * KIB, "1m": MIB}
@@ -56,27 +56,27 @@ class Plan(NamedTuple):
     sizes: tuple[str, ...] = tuple(SIZES)
 
 
-class _Sum:
+class _CaseTotals:
     """The accumulated rounds of one case on one target."""
 
     def __init__(self) -> None:
-        self.tally = Tally()
+        self.stats = LoadStats()
         self.cpu_seconds = 0.0
         self.client_cpu_seconds = 0.0
 
     def figure(self, target: Target, case: Case) -> Figure:
         """Return the figure for the accumulated rounds."""
-        p50_ms, p99_ms = percentiles_ms(self.tally.latencies)
+        p50_ms, p99_ms = percentiles_ms(self.stats.latencies)
         return Figure(
             target.name,
             case,
-            len(self.tally.latencies),
-            self.tally.seconds,
+            len(self.stats.latencies),
+            self.stats.seconds,
             p50_ms,
             p99_ms,
             self.cpu_seconds,
             self.client_cpu_seconds,
-            dict(self.tally.errors),
+            dict(self.stats.errors),
         )
 
 
@@ -104,7 +104,7 @@ class ObjectBench:
             try:
                 return await self._run()
             finally:
-                await self._remove()
+                await self._clean_up()
 
     async def _run(self) -> list[Figure]:
         for target, container in self._containers.items():
@@ -112,32 +112,36 @@ class ObjectBench:
         figures: list[Figure] = []
         for size in map(SIZES.__getitem__, self._plan.sizes):
             for connections in CONNECTIONS:
-                workloads = {target: self._small(target, size, connections) for target in self._targets}
+                workloads = {
+                    target: self._small_workload(target, size, connections)
+                    for target in self._targets
+                }
                 cases = [Case(name, size, connections) for name in self._small_operations()]
-                figures += await self._cases(cases, workloads)
+                figures += await self._run_cases(cases, workloads)
         selected = self._plan.operations
         if "stream" in selected:
-            streams = {t: StreamWork(t, c, STREAM_BYTES) for t, c in self._containers.items()}
+            streams = {t: StreamWorkload(t, c, STREAM_BYTES) for t, c in self._containers.items()}
             cases = [Case(name, STREAM_BYTES, 1) for name in (PUT_STREAM, GET_STREAM)]
-            figures += await self._cases(cases, streams)
+            figures += await self._run_cases(cases, streams)
         if "list" in selected:
             listings = {
-                t: ListingWork(t, f"{c}-list", LISTED_NAMES) for t, c in self._containers.items()
+                t: ListingWorkload(t, f"{c}-list", LISTED_NAMES)
+                for t, c in self._containers.items()
             }
             cases = [Case(LIST, LISTED_NAMES, connections) for connections in LIST_CONNECTIONS]
             cases.append(Case(LIST_CHANGED, LISTED_NAMES, 1))
-            figures += await self._cases(cases, listings)
+            figures += await self._run_cases(cases, listings)
         return figures
 
-    async def _remove(self) -> None:
+    async def _clean_up(self) -> None:
         self._announce("cleaning up")
         for target, container in self._containers.items():
             if not target.disposable:
-                await remove(target, container)
-                await remove(target, f"{container}-list")
+                await remove_container(target, container)
+                await remove_container(target, f"{container}-list")
 
-    def _small(self, target: Target, size: int, connections: int) -> SmallWork:
-        return SmallWork(
+    def _small_workload(self, target: Target, size: int, connections: int) -> SmallObjectWorkload:
+        return SmallObjectWorkload(
             target,
             self._containers[target],
             self._bodies[size],
@@ -150,7 +154,9 @@ class ObjectBench:
         selected = [name for name in (GET, HEAD, DELETE) if name.lower() in self._plan.operations]
         return [PUT, *selected] if selected or "put" in self._plan.operations else []
 
-    async def _cases(self, cases: Sequence[Case], workloads: Mapping[Target, Work]) -> list[Figure]:
+    async def _run_cases(
+        self, cases: Sequence[Case], workloads: Mapping[Target, Workload]
+    ) -> list[Figure]:
         if not cases:
             return []
         for target, workload in workloads.items():
@@ -158,25 +164,27 @@ class ObjectBench:
             await workload.prepare()
         figures = []
         for case in cases:
-            totals = {target: _Sum() for target in workloads}
+            totals = {target: _CaseTotals() for target in workloads}
             for number in range(self._plan.rounds):
                 order = list(workloads) if number % 2 == 0 else list(workloads)[::-1]
                 for target in order:
                     self._announce(f"{case.title}, {case.connections} at once, {target.name}")
-                    await self._round(target, workloads[target], case, totals[target])
+                    await self._run_round(target, workloads[target], case, totals[target])
             figures += [totals[target].figure(target, case) for target in workloads]
         return figures
 
-    async def _round(self, target: Target, workload: Work, case: Case, total: _Sum) -> None:
+    async def _run_round(
+        self, target: Target, workload: Workload, case: Case, total: _CaseTotals
+    ) -> None:
         target.client.disconnect()
         cpu, client_cpu = target.cpu_seconds(), time.process_time()
         stats = await workload.round(case, self._plan.seconds)
         total.client_cpu_seconds += time.process_time() - client_cpu
         total.cpu_seconds += target.cpu_seconds() - cpu
-        total.tally.add(stats)
+        total.stats.add(stats)
 
 
-async def remove(target: Target, container: str) -> None:
+async def remove_container(target: Target, container: str) -> None:
     """Empty and delete a container if it exists, or raise Failed."""
     client = target.client
     first = await client.page(container, limit=1)

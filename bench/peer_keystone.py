@@ -19,7 +19,7 @@ import time
 from pathlib import Path
 
 from bench.peer import Peer
-from bench.peer_swift import free_ports, owner, signal_group
+from bench.peer_swift import current_user, free_ports, signal_group
 from cli.object_client.connection import Failed
 from core.errors import failure_reason
 
@@ -76,7 +76,7 @@ class KeystonePeer(Peer):
             f"[fernet_tokens]\nkey_repository = {self.directory}/fernet\n"
             f"[credential]\nkey_repository = {self.directory}/credential\n"
         )
-        account = ("--keystone-user", owner(), "--keystone-group", owner())
+        account = ("--keystone-user", current_user(), "--keystone-group", current_user())
         self._manage("db_sync")
         self._manage("fernet_setup", *account)
         self._manage("credential_setup", *account)

@@ -21,7 +21,7 @@ class Memcache(asyncio.Protocol):
     """One client connection."""
 
     def __init__(self) -> None:
-        self._held = b""
+        self._buffer = b""
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -30,24 +30,24 @@ class Memcache(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Respond to each complete command in the buffer."""
         assert self._transport is not None
-        self._held += data
-        while (end := self._held.find(b"\r\n")) >= 0:
-            words = self._held[:end].split(b" ")
-            rest = self._held[end + 2 :]
+        self._buffer += data
+        while (end := self._buffer.find(b"\r\n")) >= 0:
+            words = self._buffer[:end].split(b" ")
+            rest = self._buffer[end + 2 :]
             if words[0] in {b"set", b"add"}:
                 size = int(words[4])
                 if len(rest) < size + 2:
                     return
-                reply = store(words, rest[:size])
+                reply = handle_store(words, rest[:size])
                 rest = rest[size + 2 :]
             else:
-                reply = command(words)
-            self._held = rest
+                reply = handle_command(words)
+            self._buffer = rest
             if words[-1] != b"noreply":
                 self._transport.write(reply)
 
 
-def store(words: list[bytes], value: bytes) -> bytes:
+def handle_store(words: list[bytes], value: bytes) -> bytes:
     """Handle the `set` and `add` commands."""
     if words[0] == b"add" and words[1] in VALUES:
         return b"NOT_STORED\r\n"
@@ -55,7 +55,7 @@ def store(words: list[bytes], value: bytes) -> bytes:
     return b"STORED\r\n"
 
 
-def command(words: list[bytes]) -> bytes:
+def handle_command(words: list[bytes]) -> bytes:
     """Handle the `get`, `incr`, `decr` and `delete` commands."""
     name, key = words[0], words[1] if len(words) > 1 else b""
     if name == b"get":

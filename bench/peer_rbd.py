@@ -21,8 +21,8 @@ from core.errors import Refused, Unavailable, failure_reason
 TOOLS = {"ceph-mon": "ceph-mon", "ceph-osd": "ceph-osd", "rbd": "ceph-common"}
 PLUGIN = "qemu-block-extra"  # The package that adds RBD support to qemu-nbd.
 OSDS = 3
-START_S = 60.0
-STOP_S = 20.0
+START_TIMEOUT_S = 60.0
+STOP_TIMEOUT_S = 20.0
 MIB = 1 << 20
 
 CONFIGURATION = """[global]
@@ -86,10 +86,10 @@ class RbdPeer(Peer):
         for process in reversed(self._processes):
             process.terminate()
             try:
-                process.wait(STOP_S)
+                process.wait(STOP_TIMEOUT_S)
             except subprocess.TimeoutExpired:
                 process.kill()
-                process.wait(STOP_S)
+                process.wait(STOP_TIMEOUT_S)
         self._processes = []
         shutil.rmtree(self._directory, ignore_errors=True)
 
@@ -100,7 +100,7 @@ class RbdPeer(Peer):
             env={**os.environ, "CEPH_CONF": str(self._configuration)},
             capture_output=True,
             text=True,
-            timeout=START_S,
+            timeout=START_TIMEOUT_S,
             check=False,
         )
         if process.returncode:
@@ -144,7 +144,7 @@ class RbdPeer(Peer):
         socket = self._directory / "nbd.sock"
         options = ("-t", "-e", "8", "--cache=writeback", "-f", "raw", "-x", "d", "-k", str(socket))
         self._spawn("qemu-nbd", *options, image)
-        deadline = time.monotonic() + START_S
+        deadline = time.monotonic() + START_TIMEOUT_S
         while not socket.exists():
             if time.monotonic() > deadline or self._processes[-1].poll() is not None:
                 raise Unavailable("PeerFailed", f"qemu-nbd does not serve the image ({PLUGIN}?)")

@@ -118,9 +118,9 @@ class SwiftPeer(Peer):
         self._configure()
         self._start_memcache()
         for server_type in WORKERS:
-            self._serve(server_type)
+            self._start_server(server_type)
         for server_type in WORKERS:
-            self._wait(server_type)
+            self._wait_until_listening(server_type)
 
     def stop(self) -> None:
         running = [*self._processes, *([self._memcache] if self._memcache else [])]
@@ -139,7 +139,7 @@ class SwiftPeer(Peer):
 
         Storing that many objects would take Swift minutes, and a listing reads only the databases.
         """
-        output = self._python(
+        output = self._run_script(
             FILL_LISTING, str(self.directory), container, str(count), str(size_bytes)
         )
         if output.strip() != "3":
@@ -147,7 +147,7 @@ class SwiftPeer(Peer):
                 "PeerFailed", f"Swift has {output.strip()} databases of its container, not 3"
             )
 
-    def _python(self, script: str, *arguments: str) -> str:
+    def _run_script(self, script: str, *arguments: str) -> str:
         process = subprocess.run(
             [str(self.python), "-c", script, *arguments],
             capture_output=True,
@@ -155,7 +155,9 @@ class SwiftPeer(Peer):
             check=False,
         )
         if process.returncode:
-            raise Failed("PeerFailed", f"Swift: {failure_reason(process.returncode, process.stderr)}")
+            raise Failed(
+                "PeerFailed", f"Swift: {failure_reason(process.returncode, process.stderr)}"
+            )
         return process.stdout
 
     def _configure(self) -> None:
@@ -171,8 +173,10 @@ class SwiftPeer(Peer):
             (self.directory / f"{server_type}.conf").write_text(
                 common_configuration(server_type, self._ports[server_type], self.directory) + text
             )
-        ports = ",".join(str(self._ports[server_type]) for server_type in ("account", "container", "object"))
-        self._python(BUILD_RINGS, str(self.directory), ports, *DEVICES)
+        ports = ",".join(
+            str(self._ports[server_type]) for server_type in ("account", "container", "object")
+        )
+        self._run_script(BUILD_RINGS, str(self.directory), ports, *DEVICES)
 
     def _start_memcache(self) -> None:
         port = str(self._ports["memcache"])
@@ -182,10 +186,12 @@ class SwiftPeer(Peer):
             command = ["memcached", "-l", "127.0.0.1", "-p", port, "-m", "64", "-t", "1", *user]
         self._memcache = self._spawn(command, "memcache")
 
-    def _serve(self, server_type: str) -> None:
+    def _start_server(self, server_type: str) -> None:
         script = f"from swift.{PACKAGES[server_type]}.server import main; main()"
         configuration = str(self.directory / f"{server_type}.conf")
-        self._processes.append(self._spawn([str(self.python), "-c", script, configuration], server_type))
+        self._processes.append(
+            self._spawn([str(self.python), "-c", script, configuration], server_type)
+        )
 
     def _spawn(self, command: list[str], name: str) -> subprocess.Popen[bytes]:
         with (self.directory / f"{name}.log").open("ab") as log_file:
@@ -198,7 +204,7 @@ class SwiftPeer(Peer):
                 start_new_session=True,
             )
 
-    def _wait(self, server_type: str) -> None:
+    def _wait_until_listening(self, server_type: str) -> None:
         deadline = time.monotonic() + START_TIMEOUT_S
         process = self._processes[list(WORKERS).index(server_type)]
         while True:
@@ -207,7 +213,9 @@ class SwiftPeer(Peer):
                     return
             except OSError:
                 if process.poll() is not None or time.monotonic() > deadline:
-                    log_tail = (self.directory / f"{server_type}.log").read_text(errors="replace")[-800:]
+                    log_tail = (self.directory / f"{server_type}.log").read_text(errors="replace")[
+                        -800:
+                    ]
                     raise Failed(
                         "PeerFailed", f"Swift's {server_type} server did not start: {log_tail}"
                     ) from None
@@ -218,7 +226,7 @@ def common_configuration(server_type: str, port: int, directory: Path) -> str:
     """Return a server's shared settings, plus the pipeline for a storage server."""
     text = (
         f"[DEFAULT]\nbind_ip = 127.0.0.1\nbind_port = {port}\nworkers = {WORKERS[server_type]}\n"
-        f"user = {owner()}\nswift_dir = {directory}\ndevices = {directory}/devices\n"
+        f"user = {current_user()}\nswift_dir = {directory}\ndevices = {directory}/devices\n"
         f"mount_check = false\nlog_name = {server_type}\n"
     )
     if server_type != "proxy":
@@ -244,7 +252,7 @@ def proxy_configuration(peer: SwiftPeer) -> str:
     return text
 
 
-def owner() -> str:
+def current_user() -> str:
     """Return the name of the current user."""
     import pwd
 

@@ -24,7 +24,7 @@ def parse_stat(text: str) -> tuple[int, int]:
     return int(fields[1]), sum(int(field) for field in fields[11:15])
 
 
-def tree(roots: list[int]) -> dict[int, int]:
+def tree_ticks(roots: list[int]) -> dict[int, int]:
     """Return the CPU ticks by PID of the `roots` and their live descendants."""
     parents: dict[int, int] = {}
     ticks: dict[int, int] = {}
@@ -49,9 +49,9 @@ def tree(roots: list[int]) -> dict[int, int]:
 
 def cpu_seconds(roots: list[int]) -> float:
     """Return a process tree's cumulative CPU time. Subtract two readings for an interval."""
-    return sum(tree(roots).values()) / TICKS_PER_SECOND
+    return sum(tree_ticks(roots).values()) / TICKS_PER_SECOND
 
 
 def memory_bytes(roots: list[int]) -> int:
     """Return a process tree's proportional set size, counting shared pages once."""
-    return sum(pss_bytes(pid) for pid in tree(roots))
+    return sum(pss_bytes(pid) for pid in tree_ticks(roots))

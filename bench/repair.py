@@ -41,7 +41,7 @@ from ring.settings import Settings
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from store.repair.agent import Agent, run_repair_pass
-from store.repair.plan import piece_work, range_work
+from store.repair.plan import plan_piece_repair, plan_range_repair
 from store.repair.tables import fetch_all
 from store.repair.throttle import Throttle
 
@@ -87,7 +87,7 @@ async def serve(root: Path, number: int) -> None:
         server.devices[number].commit_index()
 
 
-class Storage:
+class StorageProcesses:
     """Manager of the storage subprocesses."""
 
     def __init__(self, root: Path) -> None:
@@ -113,10 +113,10 @@ class Storage:
 
 async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
     """Store stripes under one policy, wipe device 0, and measure its rebuild."""
-    storage = Storage(root)
+    storage = StorageProcesses(root)
     cluster = Cluster(RealEnv(), build_epoch(root), KEY)
     try:
-        await load(root, storage, cluster, policy, mib)
+        await start_and_fill(root, storage, cluster, policy, mib)
         await wipe_device(root, storage, cluster)
         store = ClusterStore(cluster)
         began = time.perf_counter()
@@ -125,7 +125,7 @@ async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
         assert result.complete
         assert not result.postponed
         target = cluster.targets[0]
-        frame = await target.link.ask(wire.STATUS, 0, b"")
+        frame = await target.link.request(wire.STATUS, 0, b"")
         [status] = wire.decode_status(frame.body)
         return {
             "pieces": result.blobs,
@@ -134,10 +134,12 @@ async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
             "mib_s": status.live_bytes / MIB / seconds,
         }
     finally:
-        clear(root, storage, cluster)
+        clean_up(root, storage, cluster)
 
 
-async def load(root: Path, storage: Storage, cluster: Cluster, policy: Policy, mib: int) -> None:
+async def start_and_fill(
+    root: Path, storage: StorageProcesses, cluster: Cluster, policy: Policy, mib: int
+) -> None:
     """Start the cluster and store `mib` MiB under a policy."""
     del root
     for number in range(NODES):
@@ -155,7 +157,7 @@ async def load(root: Path, storage: Storage, cluster: Cluster, policy: Policy, m
     await asyncio.sleep(1.5)
 
 
-async def wipe_device(root: Path, storage: Storage, cluster: Cluster) -> None:
+async def wipe_device(root: Path, storage: StorageProcesses, cluster: Cluster) -> None:
     """Restart device 0 with no data."""
     storage.kill(0)
     shutil.rmtree(root / "d0")
@@ -164,7 +166,7 @@ async def wipe_device(root: Path, storage: Storage, cluster: Cluster) -> None:
     assert await cluster.wait_up(20)
 
 
-def clear(root: Path, storage: Storage, cluster: Cluster) -> None:
+def clean_up(root: Path, storage: StorageProcesses, cluster: Cluster) -> None:
     """Stop all processes and delete the devices."""
     cluster.close()
     storage.close()
@@ -172,7 +174,7 @@ def clear(root: Path, storage: Storage, cluster: Cluster) -> None:
         shutil.rmtree(root / f"d{number}", ignore_errors=True)
 
 
-async def client(root: Path, seconds: float) -> None:
+async def generate_client_load(root: Path, seconds: float) -> None:
     """Write and read 64 KiB blobs at a steady rate, and print the latencies."""
     cluster = Cluster(RealEnv(), build_epoch(root), KEY)
     cluster.start()
@@ -212,27 +214,27 @@ async def run_client(root: Path, seconds: float) -> dict[str, float]:
 
 async def with_client_load(root: Path, mib: int) -> dict[str, object]:
     """Measure client latency alone and during a rebuild that yields to clients."""
-    storage = Storage(root)
+    storage = StorageProcesses(root)
     cluster = Cluster(RealEnv(), build_epoch(root), KEY, background=True)
     try:
-        await load(root, storage, cluster, POLICIES[0], mib)
+        await start_and_fill(root, storage, cluster, POLICIES[0], mib)
         quiet = await run_client(root, CLIENT_S)
         await wipe_device(root, storage, cluster)
         store = ClusterStore(cluster)
         agent = Agent(cluster, store, "n0")
-        watch_task = asyncio.create_task(agent.watch())
+        watch_task = asyncio.create_task(agent.watch_client_load())
         running = asyncio.create_task(run_client(root, CLIENT_S))
         await asyncio.sleep(1.5)
         began = time.perf_counter()
-        repair_task = asyncio.create_task(run_repair_pass(cluster, store, agent.pace, {0}))
+        repair_task = asyncio.create_task(run_repair_pass(cluster, store, agent.throttle, {0}))
         busy = await running
-        copied = agent.pace.spent_bytes / MIB
+        copied = agent.throttle.spent_bytes / MIB
         seconds = time.perf_counter() - began
         await repair_task
         watch_task.cancel()
         return {"alone": quiet, "beside_repair": busy, "repair_mib_s": copied / seconds}
     finally:
-        clear(root, storage, cluster)
+        clean_up(root, storage, cluster)
 
 
 async def compare(root: Path, count: int) -> dict[str, float]:
@@ -254,8 +256,8 @@ async def compare(root: Path, count: int) -> dict[str, float]:
     pair = cluster.targets[:2]
     began = time.perf_counter()
     tables = await fetch_all(pair)
-    differing = range_work(epoch, tables, 0)
-    piece_work(epoch, tables, [0])
+    differing = plan_range_repair(epoch, tables, 0)
+    plan_piece_repair(epoch, tables, [0])
     seconds = time.perf_counter() - began
     assert not differing
     cluster.close()
@@ -268,7 +270,7 @@ def fill(device: Device, count: int) -> None:
     """Insert registers directly into a device's index, as log replay would."""
     from objectd.log import record as records
     from objectd.log.record import LogPosition, RecordHeader, RegisterHead
-    from objectd.log.segment_scanner import Scanned
+    from objectd.log.segment_scanner import ScannedRecord
 
     body = b"summary" + bytes(100)
     head = RegisterHead(bytes(16), wire.LIVE, 100, 0, wire.digest_of(body), 7, 100)
@@ -278,7 +280,7 @@ def fill(device: Device, count: int) -> None:
         encoded = records.encode_head(head)
         header = RecordHeader(records.REGISTER, 16 + len(name), len(encoded), len(body), 0, b"")
         position = LogPosition(1, number * 300, 300)
-        device.apply(Scanned(position, header, range_id + name, encoded), body)
+        device.apply(ScannedRecord(position, header, range_id + name, encoded), body)
     device.commit_index()
 
 
@@ -295,7 +297,7 @@ def main() -> None:
         uvloop.run(serve(arguments.directory, arguments.serve))
         return
     if arguments.client is not None:
-        uvloop.run(client(arguments.directory, arguments.client))
+        uvloop.run(generate_client_load(arguments.directory, arguments.client))
         return
     with tempfile.TemporaryDirectory(dir=arguments.directory) as directory:
         root = Path(directory)

@@ -16,7 +16,7 @@ from rich.table import Table
 
 from bench.figure import MIB, Ceilings, Figure
 from bench.mixed import MixedReport
-from bench.verdict import Share, Verdict, by_case, shares, verdicts
+from bench.verdict import CeilingShare, PeerComparison, by_case, shares, verdicts
 
 Rows = list[list[str]]
 
@@ -38,12 +38,12 @@ class Report(NamedTuple):
         return [name for name in self.memory if name != self.peer]
 
     @property
-    def verdicts(self) -> list[Verdict]:
+    def verdicts(self) -> list[PeerComparison]:
         """The ratios to the peer and their required minimums; empty without a peer."""
         return verdicts(by_case(self.figures), self.ringstack_targets, self.peer)
 
     @property
-    def shares(self) -> list[Share]:
+    def shares(self) -> list[CeilingShare]:
         """The fractions of the machine's upper bounds that were reached."""
         return shares(by_case(self.figures), self.ringstack_targets, self.ceilings)
 
@@ -70,7 +70,7 @@ class Report(NamedTuple):
         }
 
 
-def setting(seconds: float, rounds: int, **more: Any) -> dict[str, Any]:
+def run_settings(seconds: float, rounds: int, **more: Any) -> dict[str, Any]:
     """Return the environment and parameters needed to reproduce the run."""
     return {
         "cpus": os.cpu_count(),
@@ -91,14 +91,16 @@ def show(report: Report) -> None:
         )
     if report.verdicts:
         headers = ["ratio", "through", "ours", "theirs", "ratio", "floor", ""]
-        show_table(f"Compared with {report.peer} in this run", headers, verdict_rows(report.verdicts))
+        show_table(
+            f"Compared with {report.peer} in this run", headers, verdict_rows(report.verdicts)
+        )
     if report.shares:
         headers = ["share of the machine's limit", "through", "ours", "at most", "part"]
         show_table("Compared with the machine's limits", headers, share_rows(report.shares))
     for target in report.memory:
         rows = figure_rows(report, target)
         if rows:
-            show_table(target, figure_heads(report, target), rows)
+            show_table(target, figure_headers(report, target), rows)
     for target, size in report.memory.items():
         print(f"memory of {target}: {size / MIB:.0f} MiB")
     for label, number in report.errors.items():
@@ -126,7 +128,7 @@ def show_mixed(report: MixedReport) -> None:
         print(f"ERRORS {number} of {label}")
 
 
-def verdict_rows(results: Sequence[Verdict]) -> Rows:
+def verdict_rows(results: Sequence[PeerComparison]) -> Rows:
     """Return one table row for each comparison with the peer."""
     return [
         [
@@ -142,7 +144,7 @@ def verdict_rows(results: Sequence[Verdict]) -> Rows:
     ]
 
 
-def share_rows(results: Sequence[Share]) -> Rows:
+def share_rows(results: Sequence[CeilingShare]) -> Rows:
     """Return one table row for each upper bound."""
     return [
         [
@@ -156,7 +158,7 @@ def share_rows(results: Sequence[Share]) -> Rows:
     ]
 
 
-def figure_heads(report: Report, target: str) -> list[str]:
+def figure_headers(report: Report, target: str) -> list[str]:
     """Return the column headings of a target's table."""
     headers = ["case", "at once", "/s", "p50 ms", "p99 ms", "CPU ms"]
     return headers + (["to peer", "CPU to peer"] if report.peer not in {"", target} else [])
@@ -209,7 +211,9 @@ def show_table(title: str, headers: Sequence[str], rows: Rows) -> None:
         Console().print(table)
         print()
         return
-    widths = [max(len(row[column]) for row in [list(headers), *rows]) for column in range(len(headers))]
+    widths = [
+        max(len(row[column]) for row in [list(headers), *rows]) for column in range(len(headers))
+    ]
     print(title)
     for row in [list(headers), *rows]:
         cells = [row[0].ljust(widths[0])]

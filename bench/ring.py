@@ -24,9 +24,9 @@ from pathlib import Path
 from typing import Any
 
 from ring.device import Device
-from ring.report import count_crowded
+from ring.report import count_undispersed
 from ring.target import weight_shares
-from ring.tree import grow
+from ring.tree import build_tree
 
 ZONES, NODES, DEVICES = 5, 20, 10
 REPLICAS = 3
@@ -59,7 +59,7 @@ def measure(part_power: int, seed: int, *, peer_python: Path | None) -> dict[str
         "part_power": part_power,
         "replicas": REPLICAS,
         "seed": seed,
-        "devices": [_fields(*location) for location in _device_locations()],
+        "devices": [_device_fields(*location) for location in _device_locations()],
         "changes": {"10 in a new node": _new_node(), "2 in each zone": _two_per_zone()},
     }
     builders = {"ringstack": _run([sys.executable, "-m", "bench.ring_ours"], task)}
@@ -107,15 +107,21 @@ def score(
     ideal = [float(share * part_count) for share in weight_shares(weights, REPLICAS)]
     counts = Counter(table)
     worst = max(abs(counts[index] - share) / share for index, share in enumerate(ideal))
-    crowded = count_crowded(table, REPLICAS, grow(devices), weights)
+    crowded = count_undispersed(table, REPLICAS, build_tree(devices), weights)
     result = {"balance_percent": 100 * worst, "dispersion_percent": 100 * crowded / part_count}
     if before is not None:
         counts_before = Counter(before)
-        minimum_moves = sum(max(0.0, share - counts_before[index]) for index, share in enumerate(ideal))
+        minimum_moves = sum(
+            max(0.0, share - counts_before[index]) for index, share in enumerate(ideal)
+        )
         moved = sum(
             len(set(new) - set(old)) for old, new in zip(_rows(before), _rows(table), strict=True)
         )
-        result |= {"moved": moved, "least": round(minimum_moves, 1), "moved_to_least": moved / minimum_moves}
+        result |= {
+            "moved": moved,
+            "least": round(minimum_moves, 1),
+            "moved_to_least": moved / minimum_moves,
+        }
     return result
 
 
@@ -137,7 +143,7 @@ def _device_locations() -> list[tuple[int, int, int]]:
     ]
 
 
-def _fields(device_id: int, zone: int, node: int) -> dict[str, Any]:
+def _device_fields(device_id: int, zone: int, node: int) -> dict[str, Any]:
     return {
         "id": device_id,
         "name": f"d{device_id}",
@@ -152,12 +158,12 @@ def _fields(device_id: int, zone: int, node: int) -> dict[str, Any]:
 
 def _new_node() -> list[dict[str, Any]]:
     start = ZONES * NODES * DEVICES
-    return [_fields(start + number, 0, NODES) for number in range(10)]
+    return [_device_fields(start + number, 0, NODES) for number in range(10)]
 
 
 def _two_per_zone() -> list[dict[str, Any]]:
     start = ZONES * NODES * DEVICES
-    return [_fields(start + number, number // 2, number % 2) for number in range(2 * ZONES)]
+    return [_device_fields(start + number, number // 2, number % 2) for number in range(2 * ZONES)]
 
 
 def _show(report: dict[str, Any]) -> None:

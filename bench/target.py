@@ -82,7 +82,7 @@ def targets_of(
             ),
             b"<Key>",
         ),
-        SWIFT: (SwiftClient.of(values), b'"name":'),
+        SWIFT: (SwiftClient.from_variables(values), b'"name":'),
     }
     return [
         Target(
@@ -135,14 +135,14 @@ def temporary_cloud(directory: Path) -> Iterator[Installation]:
     installation = Installation(directory)
     ports = ("--object-port", "0", "--api-port", "0")
     try:
-        _ringstack(directory, "up", "--detach", "--without", "compute", *ports)
+        _run_ringstack(directory, "up", "--detach", "--without", "compute", *ports)
         yield installation
     finally:
-        _ringstack(directory, "down")
+        _run_ringstack(directory, "down")
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def _ringstack(data: Path, *arguments: str) -> None:
+def _run_ringstack(data: Path, *arguments: str) -> None:
     command = [sys.executable, "-m", "cli.main", *arguments]
     process = subprocess.run(
         command,

@@ -32,18 +32,18 @@ LISTING = Case(LIST, LISTED_NAMES, 1)
 STREAM_IN = Case(PUT_STREAM, STREAM_BYTES, 1)
 STREAM_OUT = Case(GET_STREAM, STREAM_BYTES, 1)
 
-RATE_FLOORS = (
+MIN_RATE_RATIOS = (
     (SMALL_PUT, 25.0),
     (SMALL_GET, 15.0),
     (LISTING, 15.0),
     (STREAM_IN, 1.5),
     (STREAM_OUT, 2.0),
 )
-CPU_FLOORS = ((SMALL_PUT, 15.0), (SMALL_GET, 15.0), (LISTING, 15.0))
-COPIES = 3
+MIN_CPU_RATIOS = ((SMALL_PUT, 15.0), (SMALL_GET, 15.0), (LISTING, 15.0))
+REPLICAS = 3
 
 
-class Verdict(NamedTuple):
+class PeerComparison(NamedTuple):
     """A comparison with the peer.
 
     `ratio` is Ringstack's value over the peer's, or the inverse where lower is better.
@@ -69,7 +69,7 @@ class Verdict(NamedTuple):
         return {**fields, "met": self.met}
 
 
-class Share(NamedTuple):
+class CeilingShare(NamedTuple):
     """A measured value (`ours`) and its upper bound (`ceiling`), in the same unit."""
 
     what: str
@@ -98,40 +98,42 @@ def by_case(figures: Iterable[Figure]) -> Figures:
     return {(figure.target, figure.case): figure for figure in figures}
 
 
-def verdicts(figures: Figures, targets: Iterable[str], peer: str) -> list[Verdict]:
+def verdicts(figures: Figures, targets: Iterable[str], peer: str) -> list[PeerComparison]:
     """Compare each target with the peer, for each case that has a required ratio."""
     results = []
     targets = list(targets)
-    for case, floor in RATE_FLOORS:
+    for case, floor in MIN_RATE_RATIOS:
         for target in targets:
             figure, peer_figure = figures.get((target, case)), figures.get((peer, case))
             if figure and peer_figure and peer_figure.rate:
                 label = f"{case.title}, {describe_concurrency(case)}"
                 ratio = figure.rate / peer_figure.rate
-                results.append(Verdict(label, target, figure.rate, peer_figure.rate, ratio, floor))
-    for case, floor in CPU_FLOORS:
+                results.append(
+                    PeerComparison(label, target, figure.rate, peer_figure.rate, ratio, floor)
+                )
+    for case, floor in MIN_CPU_RATIOS:
         for target in targets:
             figure, peer_figure = figures.get((target, case)), figures.get((peer, case))
             if figure and peer_figure and figure.cpu_ms:
                 label = f"CPU ms per {case.title}"
                 ratio = peer_figure.cpu_ms / figure.cpu_ms
                 results.append(
-                    Verdict(label, target, figure.cpu_ms, peer_figure.cpu_ms, ratio, floor)
+                    PeerComparison(label, target, figure.cpu_ms, peer_figure.cpu_ms, ratio, floor)
                 )
     return results
 
 
-def shares(figures: Figures, targets: Iterable[str], ceilings: Ceilings) -> list[Share]:
+def shares(figures: Figures, targets: Iterable[str], ceilings: Ceilings) -> list[CeilingShare]:
     """Compare each target with the machine's upper bounds, assuming three replicas."""
     bounds = (
-        ("4 KiB PUTs of synced appends", SMALL_PUT, ceilings.synced_blocks_per_second / COPIES),
+        ("4 KiB PUTs of synced appends", SMALL_PUT, ceilings.synced_blocks_per_second / REPLICAS),
         ("4 KiB GETs of a bare server's", SMALL_GET, ceilings.bare_answers_per_second),
-        ("256 MiB PUT of sequential writes", STREAM_IN, ceilings.write_mb_per_second / COPIES),
+        ("256 MiB PUT of sequential writes", STREAM_IN, ceilings.write_mb_per_second / REPLICAS),
         ("256 MiB PUT of one core's MD5", STREAM_IN, ceilings.md5_mb_per_second),
         ("256 MiB GET of cached reads", STREAM_OUT, ceilings.read_mb_per_second),
     )
     return [
-        Share(label, target, figures[target, case].rate, bound)
+        CeilingShare(label, target, figures[target, case].rate, bound)
         for label, case, bound in bounds
         for target in targets
         if (target, case) in figures

@@ -27,7 +27,7 @@ from bench.figure import (
     STREAM_BYTES,
     Case,
 )
-from bench.load import Tally
+from bench.load import LoadStats
 from bench.target import Target
 from cli.object_client.connection import Failed, Response
 
@@ -38,19 +38,19 @@ LISTED_BODY = b"x"
 STREAM_NAME = "stream"
 
 
-class Work(Protocol):
+class Workload(Protocol):
     """The workload for one type of case on one target."""
 
     async def prepare(self) -> None:
         """Create the data that the rounds need, or raise Failed."""
         ...
 
-    async def round(self, case: Case, seconds: float) -> Tally:
+    async def round(self, case: Case, seconds: float) -> LoadStats:
         """Run one round of a case."""
         ...
 
 
-class SmallWork:
+class SmallObjectWorkload:
     """PUT, GET, HEAD and DELETE of objects of one size."""
 
     def __init__(
@@ -62,29 +62,29 @@ class SmallWork:
         self._size = len(bodies[0])
         self._length_line = b"\r\ncontent-length: %d\r\n" % self._size
         self._prefix = prefix
-        self._chance = random.Random(seed)
-        self._fresh = count()
+        self._rng = random.Random(seed)
+        self._new_numbers = count()
         self._stored: list[int] = []
 
     async def prepare(self) -> None:
         """Do nothing, because the first case writes the objects."""
 
-    async def round(self, case: Case, seconds: float) -> Tally:
+    async def round(self, case: Case, seconds: float) -> LoadStats:
         action, check, numbers = {
-            PUT: (self._put, self._check_put, self._fresh),
-            GET: (self._get, self._check_get, self._any_stored()),
-            HEAD: (self._head, self._check_head, self._any_stored()),
+            PUT: (self._put, self._check_put, self._new_numbers),
+            GET: (self._get, self._check_get, self._random_stored()),
+            HEAD: (self._head, self._check_head, self._random_stored()),
             DELETE: (self._delete, self._check_delete, self._pop_stored()),
         }[case.operation]
         stats = await load.run(
             action, check, numbers, connections=case.connections, seconds=seconds
         )
         if case.operation == PUT:
-            self._stored += stats.done
+            self._stored += stats.succeeded
         return stats
 
-    def _any_stored(self) -> Iterator[int]:
-        stored, draw = self._stored, self._chance.random
+    def _random_stored(self) -> Iterator[int]:
+        stored, draw = self._stored, self._rng.random
         while stored:
             yield stored[int(draw() * len(stored))]
 
@@ -136,7 +136,7 @@ class SmallWork:
         return None if response.status == 204 else f"DELETE answered {response.status}"
 
 
-class ListingWork:
+class ListingWorkload:
     """Complete listings of a dedicated container."""
 
     def __init__(self, target: Target, container: str, size: int) -> None:
@@ -164,25 +164,25 @@ class ListingWork:
         if listed != self._names:
             raise Failed("WrongListing", f"{self._target.name} lists {len(listed)} other names")
 
-    async def round(self, case: Case, seconds: float) -> Tally:
+    async def round(self, case: Case, seconds: float) -> LoadStats:
         if case.operation == LIST_CHANGED:
-            return await self._changed(seconds)
+            return await self._list_after_change(seconds)
         return await load.run(
             self._list, _check_listed, repeat(0), connections=case.connections, seconds=seconds
         )
 
-    async def _changed(self, seconds: float) -> Tally:
+    async def _list_after_change(self, seconds: float) -> LoadStats:
         """Alternate PUT and LIST.
 
         The elapsed time covers only the listings, but the CPU time covers both.
         """
-        total = Tally()
+        total = LoadStats()
         deadline = time.perf_counter() + seconds
         while True:
             change = await load.run(
                 self._put,
                 _check_stored,
-                iter((len(total.done) % len(self._names),)),
+                iter((len(total.succeeded) % len(self._names),)),
                 connections=1,
                 seconds=0,
             )
@@ -219,7 +219,7 @@ def _check_listed(number: int, response: Response) -> str | None:
     return None  # Each page was checked on arrival.
 
 
-class StreamWork:
+class StreamWorkload:
     """Streamed writes and reads of one large object that repeats one MiB of data."""
 
     def __init__(self, target: Target, container: str, size: int = STREAM_BYTES) -> None:
@@ -232,10 +232,10 @@ class StreamWork:
         """Create the container, or raise Failed."""
         (await self._client.create_container(self._container)).expect()
 
-    async def round(self, case: Case, seconds: float) -> Tally:
+    async def round(self, case: Case, seconds: float) -> LoadStats:
         """Transfer the object once, ignoring the time limit."""
         del seconds
-        stats = Tally()
+        stats = LoadStats()
         started = time.perf_counter()
         try:
             if case.operation == PUT_STREAM:

@@ -20,13 +20,16 @@ class Zipf:
         if count < 1 or exponent < 0:
             raise ValueError("a Zipf law needs one rank or more and an exponent of 0 or more")
         weights = [float((rank + 1) ** -exponent) for rank in range(count)]
-        self._sums = list(accumulate(weights))
+        self._cumulative_weights = list(accumulate(weights))
 
     def rank(self, chance: float) -> int:
         """Map a uniform random `chance` (0 <= chance < 1) to a rank."""
-        return min(bisect_right(self._sums, chance * self._sums[-1]), len(self._sums) - 1)
+        return min(
+            bisect_right(self._cumulative_weights, chance * self._cumulative_weights[-1]),
+            len(self._cumulative_weights) - 1,
+        )
 
     def share(self, rank: int) -> float:
         """Return the probability of a rank."""
-        before = self._sums[rank - 1] if rank else 0.0
-        return (self._sums[rank] - before) / self._sums[-1]
+        before = self._cumulative_weights[rank - 1] if rank else 0.0
+        return (self._cumulative_weights[rank] - before) / self._cumulative_weights[-1]

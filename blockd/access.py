@@ -16,7 +16,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-PROJECT = re.compile(r"[A-Za-z0-9_-]{1,64}")
+PROJECT_ID_PATTERN = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
 
 def policy_target(row: Row) -> dict[str, str]:
@@ -32,7 +32,7 @@ async def get_visible_row(
     Raises:
         Fault: The row is missing or invisible (404). This is never converted to a 403.
     """
-    context.absence_is_open = True
+    context.not_found_is_public = True
     row = await rows.by_id(db, table, resource_id)
     if row is None or not is_visible(context, row):
         raise resource_not_found(resource_type, resource_id[:80])
@@ -58,7 +58,7 @@ def is_visible(context: RequestContext, row: Row) -> bool:
 def target_project_id(context: RequestContext) -> str:
     """Return the project ID in the path (`target_id`), or raise a 400 Fault."""
     project_id = context.variables["target_id"]
-    if not PROJECT.fullmatch(project_id):
+    if not PROJECT_ID_PATTERN.fullmatch(project_id):
         raise Fault(400, f"'{project_id[:80]}' is not a valid project ID.")
     return project_id
 

@@ -32,9 +32,9 @@ NOT_IMPLEMENTED = (  # See docs/reference/conformance-block.md.
 
 async def prepare(service: Service) -> None:
     """Migrate the schema, create the default types and subscribe to image events."""
-    image_changed = partial(uploads.image_changed, service)
+    image_changed = partial(uploads.on_image_changed, service)
     service.callbacks.subscribe(image_changed, "image", Event.AFTER_UPDATE)
-    service.callbacks.subscribe(uploads.check_image_unread, "image", Event.BEFORE_DELETE)
+    service.callbacks.subscribe(uploads.check_image_not_in_use, "image", Event.BEFORE_DELETE)
     await migrate(service.database, SCHEMA)
     async with service.database.write() as db:
         await volume_types.ensure_default(db, service)
@@ -66,7 +66,7 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
     """
     return BlockApp(
         service.env,
-        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
+        RouteTable(routes_of(service), unimplemented=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.policy,
         authenticate=authenticate,

@@ -49,7 +49,7 @@ class VolumeEvent(Enum):
     NOT_REIMAGED = step("error", "downloading")
     # Failure of an operation that another service requested. That service detects the failure, and
     # the volume must stay usable.
-    UNCHANGED = step(IDLE, "extending", "downloading")
+    FAILED_UNCHANGED = step(IDLE, "extending", "downloading")
     UPLOAD = step("uploading", *USABLE)
     UPLOADED = step(IDLE, "uploading")
     BACK_UP = step("backing-up", *USABLE)
@@ -57,14 +57,14 @@ class VolumeEvent(Enum):
     RESTORE = step("restoring-backup", "available")
     RESTORED = step(IDLE, "restoring-backup")
     NOT_RESTORED = step("error_restoring", "restoring-backup")
-    OFFER = step("awaiting-transfer", "available")
-    OFFER_OVER = step(IDLE, "awaiting-transfer")
+    BEGIN_TRANSFER = step("awaiting-transfer", "available")
+    END_TRANSFER = step(IDLE, "awaiting-transfer")
     AWAIT_ATTACHMENT = step("attaching", *USABLE)
     AWAIT_DETACHMENT = step("detaching", "in-use")
     ATTACHMENTS_CHANGED = step(IDLE, *IDLE_STATUSES)
     DELETE = step("deleting", *DELETABLE)
     # Deletion by another service, which may also delete a volume that is still being created.
-    GIVE_UP = step("deleting", *DELETABLE, "creating")
+    DELETE_BY_SERVICE = step("deleting", *DELETABLE, "creating")
     FORCE_DELETE = step("deleting", *STATUSES)
     NOT_DELETED = step("error_deleting", "deleting")
 
@@ -79,7 +79,7 @@ class SnapshotEvent(Enum):
     REVERT = step("restoring", "available")
     REVERTED = step("available", "restoring")
     DELETE = step("deleting", "available", "error", "error_deleting")
-    GIVE_UP = step("deleting", "available", "error", "error_deleting", "creating")
+    DELETE_BY_SERVICE = step("deleting", "available", "error", "error_deleting", "creating")
     FORCE_DELETE = step("deleting", *SNAPSHOT_STATUSES)
     NOT_DELETED = step("error_deleting", "deleting")
 

@@ -26,7 +26,7 @@ from blockd.operations.filesystems import Filesystem
 from blockd.service import Service
 from blockd.states import IDLE_STATUSES, SnapshotEvent, VolumeEvent
 from core.api.context import RequestContext
-from core.api.fault import refusals
+from core.api.fault import faults_as_errors
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
@@ -35,7 +35,7 @@ from imaged.image_api import Location
 
 log = logging.getLogger("ringstack.block")
 
-DEFERRED_S = 86_400  # Longer than any job that starts or deletes a deferred snapshot.
+DEFERRED_DELAY_S = 86_400  # Longer than any job that starts or deletes a deferred snapshot.
 
 
 class Volume(msgspec.Struct, frozen=True):
@@ -89,13 +89,13 @@ class VolumeAPI:
         self._service = service
 
     def _context_for_rule(self, context: RequestContext, rule: str) -> RequestContext:
-        return context.under(self._service.policy, rule)
+        return context.with_policy(self._service.policy, rule)
 
     async def volume(self, db: Connection, context: RequestContext, volume_id: str) -> Volume:
         """Return a volume that the caller may see, or raise NotFound."""
-        with refusals():
+        with faults_as_errors():
             block_context = self._context_for_rule(context, "volume:get")
-            return await _volume(db, await _allowed(db, block_context, volume_id))
+            return await _to_volume(db, await _get_authorized_volume(db, block_context, volume_id))
 
     async def create(
         self, db: Connection, context: RequestContext, request: VolumeRequest
@@ -116,7 +116,7 @@ class VolumeAPI:
             "snapshot_id": request.snapshot_id,
             "volume_type": request.volume_type,
         }
-        with refusals():
+        with faults_as_errors():
             target = {
                 "project_id": caller_project_id(block_context),
                 "user_id": block_context.identity.user_id,
@@ -125,7 +125,7 @@ class VolumeAPI:
             row = await create_volume.begin(
                 db, self._service, block_context, body, filesystem=request.filesystem
             )
-            return await _volume(db, row)
+            return await _to_volume(db, row)
 
     async def delete(self, db: Connection, context: RequestContext, volume_id: str) -> None:
         """Start deleting one of the caller's volumes, even if it is still being created.
@@ -154,8 +154,8 @@ class VolumeAPI:
             Refused: The volume cannot be extended.
         """
         block_context = self._context_for_rule(context, "volume:extend")
-        with refusals():
-            row = await _allowed(db, block_context, volume_id)
+        with faults_as_errors():
+            row = await _get_authorized_volume(db, block_context, volume_id)
             if row["size"] < size_gb:
                 await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
                 deadline_s, job_kind = (
@@ -185,8 +185,8 @@ class VolumeAPI:
             Refused: The volume is attached elsewhere or its status forbids it.
         """
         block_context = self._context_for_rule(context, "volume:attachment_create")
-        with refusals():
-            volume = await _allowed(db, block_context, volume_id)
+        with faults_as_errors():
+            volume = await _get_authorized_volume(db, block_context, volume_id)
             if volume["multiattach"] and volume["bootable"]:
                 block_context.allow("volume:multiattach_bootable_volume", of=policy_target(volume))
             row = await attachments.reserve(
@@ -203,7 +203,7 @@ class VolumeAPI:
             NotFound: The attachment has ended.
             Unavailable: The daemon is unreachable or the volume is still being created.
         """
-        with refusals():
+        with faults_as_errors():
             async with self._service.database.read() as db:
                 row = await attachments.get(db, attachment_id)
                 volume = await volumes.get(db, row["volume_id"])
@@ -218,12 +218,12 @@ class VolumeAPI:
             NotFound: The attachment has ended.
             Unavailable: The export must be opened again.
         """
-        with refusals():
+        with faults_as_errors():
             row = await attachments.get(db, attachment_id)
             await attachments.record_connection(
                 db, self._service, row, _connector(host, device), export
             )
-        return attachments.info_of(export["connection"])
+        return attachments.flatten_connection(export["connection"])
 
     async def attachments_without_export(
         self, db: Connection, attachment_ids: Sequence[str]
@@ -234,7 +234,7 @@ class VolumeAPI:
 
     async def attachment_complete(self, db: Connection, attachment_id: str) -> None:
         """Mark an attachment as attached and its volume as in use, or raise NotFound."""
-        with refusals():
+        with faults_as_errors():
             await attachments.complete(db, self._service, await attachments.get(db, attachment_id))
 
     async def close_export(self, attachment_id: str, host: str = "") -> None:
@@ -262,7 +262,7 @@ class VolumeAPI:
         Raises:
             NotFound: The attachment does not exist.
         """
-        with refusals():
+        with faults_as_errors():
             row = await attachments.get(db, attachment_id)
             return str((await attachments.replace(db, self._service, row))["id"])
 
@@ -275,11 +275,11 @@ class VolumeAPI:
     async def snapshot(self, db: Connection, context: RequestContext, snapshot_id: str) -> Snapshot:
         """Return a snapshot that the caller may see, or raise NotFound."""
         block_context = self._context_for_rule(context, "volume:get_snapshot")
-        with refusals():
+        with faults_as_errors():
             row = await get_authorized_row(
                 db, block_context, snapshots.TABLE, snapshot_id, "Snapshot"
             )
-            return _snapshot(row, await volumes.get(db, row["volume_id"]))
+            return _to_snapshot(row, await volumes.get(db, row["volume_id"]))
 
     async def snapshot_create(
         self,
@@ -299,14 +299,14 @@ class VolumeAPI:
             Refused: The status forbids it or the quota is exceeded (code "OverQuota").
         """
         block_context = self._context_for_rule(context, "volume:create_snapshot")
-        with refusals():
-            volume = await _allowed(db, block_context, volume_id)
+        with faults_as_errors():
+            volume = await _get_authorized_volume(db, block_context, volume_id)
             body = {"name": name}
-            delay_s = DEFERRED_S if deferred else 0
+            delay_s = DEFERRED_DELAY_S if deferred else 0
             row = await snapshots.create(
                 db, self._service, block_context, volume, body, delay_s=delay_s
             )
-            return _snapshot(row, volume)
+            return _to_snapshot(row, volume)
 
     async def snapshots_start(self, db: Connection, snapshot_ids: Sequence[str]) -> None:
         """Take deferred snapshots now. Snapshots that are taken or deleted are skipped."""
@@ -326,7 +326,9 @@ class VolumeAPI:
             return
         try:
             block_context.allow(of=policy_target(row))
-            await snapshots.delete(db, self._service, block_context, row, SnapshotEvent.GIVE_UP)
+            await snapshots.delete(
+                db, self._service, block_context, row, SnapshotEvent.DELETE_BY_SERVICE
+            )
         except Refused as error:
             log.info("snapshot %s stays: %s", snapshot_id, error.message)
 
@@ -340,8 +342,8 @@ class VolumeAPI:
             Refused: The image or status is unsuitable, or several servers use the volume.
         """
         block_context = self._context_for_rule(context, "volume:reimage")
-        with refusals():
-            row = await _allowed(db, block_context, volume_id)
+        with faults_as_errors():
+            row = await _get_authorized_volume(db, block_context, volume_id)
             await reimage.get_validated_image(db, self._service, block_context, row, image_id)
             volumes.check_status(row, *IDLE_STATUSES, "error")
         if len(await volumes.get_attachments(db, volume_id)) > 1:
@@ -363,8 +365,8 @@ class VolumeAPI:
             Refused: The volume cannot be reimaged, for example because the image is too large.
         """
         block_context = self._context_for_rule(context, "volume:reimage")
-        with refusals():
-            row = await _allowed(db, block_context, volume_id)
+        with faults_as_errors():
+            row = await _get_authorized_volume(db, block_context, volume_id)
             block_context.allow("volume:reimage_reserved", of=policy_target(row))
             return await reimage.begin(
                 db, self._service, block_context, row, image_id, reserved=True, unmarked=True
@@ -377,11 +379,11 @@ class VolumeAPI:
         await reimage.cancel(db, self._service, context, contents_id)
 
 
-async def _allowed(db: Connection, context: RequestContext, volume_id: str) -> Row:
+async def _get_authorized_volume(db: Connection, context: RequestContext, volume_id: str) -> Row:
     return await get_authorized_row(db, context, volumes.TABLE, volume_id, "Volume")
 
 
-async def _volume(db: Connection, row: Row) -> Volume:
+async def _to_volume(db: Connection, row: Row) -> Volume:
     type_row = await rows.by_id(db, volume_types.TABLE, row["volume_type_id"])
     return Volume(
         id=row["id"],
@@ -397,7 +399,7 @@ async def _volume(db: Connection, row: Row) -> Volume:
     )
 
 
-def _snapshot(row: Row, parent: Row) -> Snapshot:
+def _to_snapshot(row: Row, parent: Row) -> Snapshot:
     location = Location(row["engine_id"], row["engine_snapshot_id"])
     image_properties = parent["image_metadata"] or {}
     return Snapshot(row["id"], row["status"], row["size"], location, image_properties)

@@ -17,7 +17,7 @@ from core.auth.identity_address import locate_identity_service
 from core.auth.keyring import Keyring
 from core.auth.service_token import MACHINE_ID, ServiceIdentity, on_behalf
 from core.errors import Conflict, NotFound, Refused, Unavailable
-from core.installation import Installation, near_url
+from core.installation import Installation, local_url
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
 
@@ -25,8 +25,8 @@ VERSIONS = {
     "compute": {"OpenStack-API-Version": "compute 2.79"},
     "volume": {"OpenStack-API-Version": "volume 3.60"},
 }
-LOOK_S = 0.05
-LOG_IN_US = 3_600_000_000
+POLL_INTERVAL_S = 0.05
+TOKEN_LIFETIME_US = 3_600_000_000
 ROLES = ("admin", "manager", "member", "reader", "ResellerAdmin")
 T = TypeVar("T")
 Body = dict[str, Any]
@@ -41,12 +41,12 @@ class OpenStack:
         self._keys = installation.keys
         # Never send administrator tokens to another machine unencrypted.
         self._client: Client | ServiceLink = (
-            Client(near_url(config, config.api_port))
+            Client(local_url(config, config.api_port))
             if locate_identity_service(installation, config).here
             else ServiceLink.to_api(RealEnv(), installation)
         )
         self.token = ""
-        self._machine = ""
+        self._machine_token = ""
         self.project_id = ""
         self.administrator = Identity(user_id="")
 
@@ -66,9 +66,9 @@ class OpenStack:
         keyring.load()
         service = ServiceIdentity(RealEnv(), keyring)
         self.project_id = self._secrets.account.removeprefix("AUTH_")
-        self._machine = service.sealed(on_behalf(self.project_id, MACHINE_ID, is_admin=True))
+        self._machine_token = service.issue(on_behalf(self.project_id, MACHINE_ID, is_admin=True))
         self.administrator = await self._find_administrator()
-        self.token = service.sealed(self.administrator, LOG_IN_US)
+        self.token = service.issue(self.administrator, TOKEN_LIFETIME_US)
 
     async def _find_administrator(self) -> Identity:
         """Return a user with the admin role on the cloud's initial project.
@@ -119,7 +119,7 @@ class OpenStack:
         """
         service = path.split("/")[1]
         headers = {
-            "X-Auth-Token": self._machine if as_machine else self.token,
+            "X-Auth-Token": self._machine_token if as_machine else self.token,
             "Accept": "application/json",
             **VERSIONS.get(service, {}),
         }
@@ -142,7 +142,9 @@ class OpenStack:
         services = (await self.call("GET", path))["services"]
         if any(service["forced_down"] for service in services):
             undo_command = f"openstack compute service set --up {name} nova-compute"
-            raise Conflict("DeclaredDown", f"this host was forced down; to undo that, run: {undo_command}")
+            raise Conflict(
+                "DeclaredDown", f"this host was forced down; to undo that, run: {undo_command}"
+            )
         return True if any(service["state"] == "up" for service in services) else None
 
 
@@ -165,7 +167,7 @@ def checked_body(reply: Reply) -> Body:
     raise (Conflict if reply.status == 409 else Refused)("Service", message)
 
 
-async def until(poll: Callable[[], Awaitable[T | None]], what: str, timeout_s: float) -> T:
+async def poll_until(poll: Callable[[], Awaitable[T | None]], what: str, timeout_s: float) -> T:
     """Call a polling function until it returns a value other than None, and return it.
 
     Raises:
@@ -178,4 +180,4 @@ async def until(poll: Callable[[], Awaitable[T | None]], what: str, timeout_s: f
             return result
         if time.monotonic() - began > timeout_s:
             raise Unavailable("TooSlow", f"{what} timed out after {timeout_s:.0f} s")
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)

@@ -15,7 +15,7 @@ from cli.api_client import OpenStack
 from core.errors import Unavailable
 from core.installation import Installation, Secrets
 
-RIGHT = "right"  # The identity service's result for a valid password.
+VALID = "right"  # The identity service's result for a valid password.
 REASONS = {"expired": "the password of {} has expired", "disabled": "the user {} is disabled"}
 
 
@@ -50,7 +50,7 @@ async def _fetch_credentials(installation: Installation) -> Credentials:
         await cloud.log_in()
     except Unavailable as error:
         return Credentials(secrets, "", f"could not verify these credentials: {error.message}")
-    access, secret = await _access_key(cloud, secrets.access_key)
+    access, secret = await _ensure_access_key(cloud, secrets.access_key)
     admin = cloud.administrator
     secrets = msgspec.structs.replace(
         secrets,
@@ -58,11 +58,13 @@ async def _fetch_credentials(installation: Installation) -> Credentials:
         access_key=access,
         secret_key=secret,
     )
-    state = await state_of_password(cloud, secrets.key)
-    return Credentials(secrets, cloud.token, _problem(installation, admin.user_name, state))
+    state = await check_password(cloud, secrets.key)
+    return Credentials(
+        secrets, cloud.token, _describe_problem(installation, admin.user_name, state)
+    )
 
 
-async def _access_key(cloud: OpenStack, stored_access_key: str) -> tuple[str, str]:
+async def _ensure_access_key(cloud: OpenStack, stored_access_key: str) -> tuple[str, str]:
     """Return an S3 key pair of the administrator, preferring the stored key.
 
     A new pair is created if the administrator has none.
@@ -83,19 +85,19 @@ async def _access_key(cloud: OpenStack, stored_access_key: str) -> tuple[str, st
     return chosen["access"], chosen["secret"]
 
 
-async def state_of_password(cloud: OpenStack, password: str) -> str:
+async def check_password(cloud: OpenStack, password: str) -> str:
     """Check a password for the administrator without logging in.
 
     Returns:
-        `RIGHT`, "wrong" or a key of `REASONS`.
+        `VALID`, "wrong" or a key of `REASONS`.
     """
     path = f"/identity/v3/users/{cloud.administrator.user_id}/password/check"
     response = await cloud.call("POST", path, {"user": {"password": password}}, as_machine=True)
     return str(response["password"])
 
 
-def _problem(installation: Installation, name: str, state: str) -> str:
-    if state == RIGHT:
+def _describe_problem(installation: Installation, name: str, state: str) -> str:
+    if state == VALID:
         return ""
     # Imported here because it is slow to load and rarely needed.
     from cli.cloud.up import command_line_for

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-EVERY_ADDRESS = "::"  # Also accepts IPv4, because local programs connect to 127.0.0.1.
+ANY_ADDRESS = "::"  # Also accepts IPv4, because local programs connect to 127.0.0.1.
 
 
 def listener_at(host: str, port: int, backlog: int | None = None) -> socket.socket:
@@ -17,5 +17,5 @@ def listener_at(host: str, port: int, backlog: int | None = None) -> socket.sock
         (host, port),
         family=socket.AF_INET6 if ":" in host else socket.AF_INET,
         backlog=backlog,
-        dualstack_ipv6=host == EVERY_ADDRESS and socket.has_dualstack_ipv6(),
+        dualstack_ipv6=host == ANY_ADDRESS and socket.has_dualstack_ipv6(),
     )

@@ -16,21 +16,21 @@ from pathlib import Path
 from core.errors import Conflict
 from core.installation import Installation
 
-VARIABLE = "RINGSTACK_DATA"
+DATA_DIR_VARIABLE = "RINGSTACK_DATA"
 # Default location of a new cloud, relative to the home directory.
 HOME_DATA = Path(".local/share/ringstack")
 # File that holds the data directory of the cloud started at boot.
-MACHINE_NOTE = Path("/etc/ringstack/data")
+SYSTEM_DATA_DIR_FILE = Path("/etc/ringstack/data")
 
 
 def default_data() -> Path:
     """Return the data directory of the selected cloud, or the default for a new one."""
-    if from_environment := os.environ.get(VARIABLE):
-        return expanded(Path(from_environment))
+    if from_environment := os.environ.get(DATA_DIR_VARIABLE):
+        return expand_path(Path(from_environment))
     return next((data for data in _candidates() if _is_cloud(data)), default_data_dir())
 
 
-def expanded(directory: Path) -> Path:
+def expand_path(directory: Path) -> Path:
     """Expand `~` in a path and make it absolute.
 
     Under `sudo`, `~` is the invoking user's home directory, as in their shell.
@@ -80,7 +80,7 @@ def canonical_data_dir(data: Path) -> Path:
 
 def environment_for(data: Path) -> dict[str, str]:
     """Return the environment variables that select this cloud for a command."""
-    return {VARIABLE: str(data.absolute())}
+    return {DATA_DIR_VARIABLE: str(data.absolute())}
 
 
 def _is_cloud(data: Path) -> bool:
@@ -103,7 +103,7 @@ def default_data_dir() -> Path:
 
 def _candidates() -> Iterator[Path]:
     yield from (home / HOME_DATA for home in _homes())
-    yield from _noted(MACHINE_NOTE)
+    yield from _read_data_dir_file(SYSTEM_DATA_DIR_FILE)
 
 
 def _homes() -> Iterator[Path]:
@@ -115,6 +115,6 @@ def _homes() -> Iterator[Path]:
             yield Path(pwd.getpwnam(caller).pw_dir)
 
 
-def _noted(file: Path) -> Iterator[Path]:
+def _read_data_dir_file(file: Path) -> Iterator[Path]:
     with contextlib.suppress(OSError, ValueError):
         yield Path(os.fsdecode(file.read_bytes()).removesuffix("\n"))

@@ -82,12 +82,12 @@ class RootRequired(Refused):
 
 def reexec_as_root(arguments: list[str], data: Path) -> None:
     """Re-execute this command under `sudo`, or return if `sudo` is not installed."""
-    from cli.locate_data_dir import VARIABLE
+    from cli.locate_data_dir import DATA_DIR_VARIABLE
 
     if sudo := shutil.which("sudo"):
         click.echo("the cloud is owned by root: re-running with sudo", err=True)
         # The PATH of sudo lacks this program, and sudo drops the variable that selects the cloud.
-        os.execv(sudo, ["sudo", "env", f"{VARIABLE}={data}", sys.executable, *arguments])  # noqa: S606
+        os.execv(sudo, ["sudo", "env", f"{DATA_DIR_VARIABLE}={data}", sys.executable, *arguments])  # noqa: S606
 
 
 class LazyGroup(click.Group):

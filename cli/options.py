@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import click
 
 from cli.cloud.compute_prerequisites import COMPUTE
-from cli.locate_data_dir import canonical_data_dir, default_data, expanded
+from cli.locate_data_dir import canonical_data_dir, default_data, expand_path
 from cli.ownership import check_ownership, restore_owner_after
 from core.installation import Installation
 
@@ -20,7 +20,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 def data_option(command: Command) -> Command:
     """Add `--data DIR` to a command that uses the cloud's files and daemons."""
-    return _data_option(command, _accessible_data)
+    return _data_option(command, _resolve_accessible_data_dir)
 
 
 def credentials_option(command: Command) -> Command:
@@ -28,7 +28,7 @@ def credentials_option(command: Command) -> Command:
 
     The cloud's owner can run such a command even while root runs the cloud.
     """
-    return _data_option(command, _data)
+    return _data_option(command, _resolve_data_dir)
 
 
 def _data_option(
@@ -44,19 +44,21 @@ def _data_option(
     )(command)
 
 
-def _data(context: click.Context, _option: click.Parameter, value: Path) -> Path:
+def _resolve_data_dir(context: click.Context, _option: click.Parameter, value: Path) -> Path:
     """Resolve the data directory.
 
     When running as root, give new files to the directory's owner after the command ends.
     """
-    data = canonical_data_dir(expanded(value))
+    data = canonical_data_dir(expand_path(value))
     if not os.geteuid():
         context.call_on_close(partial(restore_owner_after, data))
     return data
 
 
-def _accessible_data(context: click.Context, option: click.Parameter, value: Path) -> Path:
-    data = _data(context, option, value)
+def _resolve_accessible_data_dir(
+    context: click.Context, option: click.Parameter, value: Path
+) -> Path:
+    data = _resolve_data_dir(context, option, value)
     check_ownership(Installation(data))
     return data
 

@@ -75,7 +75,11 @@ def check_ownership(installation: Installation) -> None:
         pid_path = installation.pid_file
         components = (pid_path, *pid_path.parents, *pid_path.resolve().parents)
         if foreign_path := next(
-            (component for component in components if component.lstat().st_uid not in {0, os.geteuid()}),
+            (
+                component
+                for component in components
+                if component.lstat().st_uid not in {0, os.geteuid()}
+            ),
             None,
         ):
             raise Refused(
@@ -87,6 +91,8 @@ def check_ownership(installation: Installation) -> None:
             )
         is_running = installation.supervisor_pid() is not None
         text = (
-            "runs the cloud in" if is_running else "was running, before an unclean shutdown, the cloud in"
+            "runs the cloud in"
+            if is_running
+            else "was running, before an unclean shutdown, the cloud in"
         )
         raise RootRequired(f"root {text}", installation.data)

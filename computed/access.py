@@ -36,7 +36,7 @@ async def get_visible_server(db: Connection, call: ApiRequest, name: str | None 
     Raises:
         Fault: 404 if the server is missing or not visible. This is never converted to 403.
     """
-    call.absence_is_open = True
+    call.not_found_is_public = True
     server_id = name or call.variables["server_id"]
     row = await rows.by_id(db, servers.TABLE, server_id)
     if row is None or row["deleted_us"] or not is_visible(call, row):

@@ -20,7 +20,7 @@ __all__ = ["PREFIX", "create_app", "create_worker", "prepare", "routes_of"]
 
 PREFIX = "/compute"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v2.1/", f"{PREFIX}/v2/"})
-OLD_HEADER = "x-openstack-nova-api-version"
+LEGACY_VERSION_HEADER = "x-openstack-nova-api-version"
 NOT_IMPLEMENTED = (
     "v2.1/os-assisted-volume-snapshots",
 )  # See docs/reference/conformance-compute.md.
@@ -53,8 +53,8 @@ class ComputeApp(App):
             request.path = PREFIX + "/v2.1" + path[len(PREFIX) + 3 :]
             request.context["old"] = "v2"
             request.headers.pop(HEADER.encode(), None)
-            request.headers.pop(OLD_HEADER.encode(), None)
-        legacy_version = request.header(OLD_HEADER)
+            request.headers.pop(LEGACY_VERSION_HEADER.encode(), None)
+        legacy_version = request.header(LEGACY_VERSION_HEADER)
         if legacy_version is not None and request.header(HEADER) is None:
             request.headers[HEADER.encode()] = f"compute {legacy_version}".encode("latin-1")
         response = await super().handle(request)
@@ -73,7 +73,7 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
     """
     return ComputeApp(
         service.env,
-        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
+        RouteTable(routes_of(service), unimplemented=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.policy,
         authenticate=authenticate,

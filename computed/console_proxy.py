@@ -33,20 +33,20 @@ from core.http.websocket import WebSocket
 log = logging.getLogger("ringstack.console")
 
 # Debian's package, or only its JavaScript as installed by `make setup`.
-NOVNC = (Path("/usr/share/novnc"), Path("/usr/local/share/ringstack/novnc"))
+NOVNC_DIRS = (Path("/usr/share/novnc"), Path("/usr/local/share/ringstack/novnc"))
 PAGE_FILES = {
     "console.js": Path(__file__).with_name("console.js"),
     **dict.fromkeys(
         ("vnc_auto.html", "vnc_lite.html", "vnc.html"), Path(__file__).with_name("console.html")
     ),
 }
-KINDS = {
+CONTENT_TYPES = {
     ".js": "text/javascript",
     ".css": "text/css",
     ".svg": "image/svg+xml",
     ".html": "text/html; charset=utf-8",
 }
-POLICY = (
+CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src "
     "'self' data:; connect-src 'self' ws: wss:; base-uri 'none'; frame-ancestors 'self'"
 )
@@ -87,7 +87,7 @@ class ConsoleProxy:
     async def _relay(self, kind: str, token: str, client: WebSocket) -> None:
         """Relay data between a client and a guest console until either side disconnects."""
         if self._connection_counts[token] >= CONNECTIONS_PER_TOKEN_MAX:
-            await client.close(websocket.LATER, "the console has too many connections")
+            await client.close(websocket.TRY_AGAIN_LATER, "the console has too many connections")
             return
         self._connection_counts[token] += 1
         try:
@@ -95,11 +95,13 @@ class ConsoleProxy:
             if row is None or row["kind"] != kind:
                 raise NotFound("NoConsole", "the token is not valid for this console")
             identity = msgspec.convert(row["identity"], Identity)
-            self._check(identity)
-            daemons = self._service.daemons
+            self._check_not_revoked(identity)
+            daemons = self._service.agents
             async with daemons.console(row["host"], row["server_id"], kind) as console:
                 await _run_until_first_completes(
-                    _show(client, console), _relay_input(client, console), self._watch(identity)
+                    _relay_output(client, console),
+                    _relay_input(client, console),
+                    self._watch_revocation(identity),
                 )
         except RingstackError as error:
             log.info("a console ends: %s", error.message)
@@ -108,18 +110,18 @@ class ConsoleProxy:
             self._connection_counts[token] -= 1
             self._connection_counts += Counter()  # Drop tokens whose count is zero.
 
-    def _check(self, identity: Identity) -> None:
+    def _check_not_revoked(self, identity: Identity) -> None:
         """Raise Refused if the login that opened the console has been revoked."""
         if self._is_revoked(identity):
             raise Refused("Revoked", "the login that opened the console was revoked")
 
-    async def _watch(self, identity: Identity) -> None:
+    async def _watch_revocation(self, identity: Identity) -> None:
         while True:
             await asyncio.sleep(self._poll_s)
-            self._check(identity)
+            self._check_not_revoked(identity)
 
 
-async def _show(client: WebSocket, console: ConsoleConnection) -> None:
+async def _relay_output(client: WebSocket, console: ConsoleConnection) -> None:
     while True:
         if data := await console.read():
             await client.send(data)
@@ -172,12 +174,12 @@ def read_static_file(path: str) -> tuple[str, bytes]:
         NotFound: The path does not name a file that may be served.
     """
     if path in PAGE_FILES:
-        return KINDS[PAGE_FILES[path].suffix], PAGE_FILES[path].read_bytes()
+        return CONTENT_TYPES[PAGE_FILES[path].suffix], PAGE_FILES[path].read_bytes()
     parts = [part for part in path.split("/") if part]
-    content_type = KINDS.get(Path(path).suffix)
+    content_type = CONTENT_TYPES.get(Path(path).suffix)
     if content_type is None or not parts or any(part.startswith(".") for part in parts):
         raise NotFound("NoPage", "there is no such page")
-    for root in NOVNC:
+    for root in NOVNC_DIRS:
         file_path = root.joinpath(*parts)
         if file_path.is_file() and file_path.resolve().is_relative_to(root.resolve()):
             return content_type, file_path.read_bytes()
@@ -187,7 +189,7 @@ def read_static_file(path: str) -> tuple[str, bytes]:
 def _response(status: int, content_type: str, body: bytes) -> Response:
     headers = [
         ("Content-Type", content_type),
-        ("Content-Security-Policy", POLICY),
+        ("Content-Security-Policy", CONTENT_SECURITY_POLICY),
         ("X-Content-Type-Options", "nosniff"),
         ("Referrer-Policy", "no-referrer"),
         ("Cache-Control", "no-store"),

@@ -21,7 +21,7 @@ from typing import Any, Protocol
 import msgspec
 
 RUNNING, STOPPED, PAUSED, SUSPENDED, ABSENT = "running", "stopped", "paused", "suspended", "absent"
-SCREEN, SERIAL = "vnc", "serial"  # Console types.
+VNC, SERIAL = "vnc", "serial"  # Console types.
 CRASHED = "crashed"  # Observed only: powered off, but not by the guest or by this service.
 FREEZE_TIMEOUT_S = 60  # The guest agent first writes all dirty pages to the disks.
 THAW_TIMEOUT_S = 20
@@ -108,7 +108,7 @@ class DesiredServer(msgspec.Struct, frozen=True):
     gone: tuple[str, ...] = ()
 
     @property
-    def devices(self) -> set[str]:
+    def device_ids(self) -> set[str]:
         """IDs of the desired attachments and ports."""
         if self.domain is None:
             return set()

@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from computed.agent.api_client import LinkedApi
+from computed.agent.api_client import ComputeApiClient
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.loop import Agent, CommandLog
 from computed.agent.meters import measure_forever, open_meters
@@ -56,7 +56,7 @@ async def serve(options: argparse.Namespace) -> None:
         )
         fakes.append(FakeHypervisor(env, capacity))
         commands = CommandLog(directory / f"{host_name}.json")
-        api = LinkedApi(link, host_name)
+        api = ComputeApiClient(link, host_name)
         loops.append(Agent(host_name, fakes[-1], api, commands).run_forever())
         meters_path, read_statistics = directory / f"{host_name}.meters", fakes[-1].statistics
         meters = partial(
@@ -65,7 +65,9 @@ async def serve(options: argparse.Namespace) -> None:
         loops.append(measure_forever(meters))
     tasks = [asyncio.create_task(loop) for loop in loops]
     daemon.report_ready({})
-    await daemon.while_running(asyncio.create_task(daemon.wait_for_signal(asyncio.Event())), tasks)
+    await daemon.wait_for_stop_or_failure(
+        asyncio.create_task(daemon.wait_for_signal(asyncio.Event())), tasks
+    )
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
@@ -73,7 +75,7 @@ async def serve(options: argparse.Namespace) -> None:
     link.close()
 
 
-def check_rights(installation: Installation, user: int) -> None:
+def check_permissions(installation: Installation, user: int) -> None:
     """Check that `user` is root or the user running the cloud.
 
     Any other user cannot open the cloud's sockets and would retry forever.
@@ -99,7 +101,7 @@ def main() -> None:
     parser.add_argument("--vcpus", type=int, default=32)
     options = parser.parse_args()
     try:
-        check_rights(Installation(options.data), os.geteuid())
+        check_permissions(Installation(options.data), os.geteuid())
     except RingstackError as error:
         parser.exit(1, f"{error.message}\n")
     except PermissionError as error:

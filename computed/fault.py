@@ -9,7 +9,7 @@ import msgspec
 from core.api.fault import JSON, Fault
 from core.http.server import Response
 
-NAMES = {
+FAULT_NAMES = {
     400: "badRequest",
     401: "unauthorized",
     403: "forbidden",
@@ -27,7 +27,7 @@ NAMES = {
 def error_response(fault: Fault) -> Response:
     """Return the HTTP response for a fault."""
     detail = {"code": fault.status, "message": fault.message}
-    body = msgspec.json.encode({NAMES.get(fault.status, "computeFault"): detail})
+    body = msgspec.json.encode({FAULT_NAMES.get(fault.status, "computeFault"): detail})
     return Response(fault.status, [JSON, *fault.headers], body)
 
 

@@ -32,7 +32,7 @@ class ConsoleConnection(Protocol):
         ...
 
 
-class Daemons(Protocol):
+class HostAgents(Protocol):
     """Operations on host agents, addressed by host name."""
 
     async def log(self, host: str, server_id: str) -> bytes:

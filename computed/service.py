@@ -10,20 +10,20 @@ from dataclasses import dataclass, field
 
 from authd.credential.vault import Vault
 from blockd.volume_api import VolumeAPI
-from computed.remote import Daemons
+from computed.remote import HostAgents
 from core.api.app import uuid_text
 from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import SERVICE, on_behalf
 from core.env import Env
-from core.notifier import Feeds
+from core.notifier import NotifierRegistry
 from core.sql.database import Database
 from core.sql.outage import HEARTBEAT_TIMEOUT_US
 from imaged.image_api import ImageAPI
 from networkd.port_api import PortAPI
 
-ZONE = "nova"  # Zone of hosts that no aggregate assigns to another zone.
+DEFAULT_ZONE = "nova"  # Zone of hosts that no aggregate assigns to another zone.
 DOWN_AFTER_US = HEARTBEAT_TIMEOUT_US  # A host that has not reported for this long is down.
 
 
@@ -37,15 +37,15 @@ class Service:
     networks: PortAPI
     volumes: VolumeAPI
     images: ImageAPI
-    daemons: Daemons
+    agents: HostAgents
     apps: InProcessClient  # Client for the other APIs, used by the proxy endpoints.
     vault: Vault  # Encrypts config drive secrets.
     node: str = "localhost"
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     # Signals that a host's desired state has changed.
-    desired_state_changed: Feeds = field(default_factory=Feeds)
+    desired_state_changed: NotifierRegistry = field(default_factory=NotifierRegistry)
     # Signals that a server's observed state has changed.
-    reported: Feeds = field(default_factory=Feeds)
+    observed_state_changed: NotifierRegistry = field(default_factory=NotifierRegistry)
 
     def context(self, project_id: str = "", user_id: str = "") -> RequestContext:
         """Return a context for background work on a user's behalf, with member rights.
@@ -66,6 +66,6 @@ class Service:
     def wake(self) -> None:
         """Wake the job worker; call this after committing a transaction that adds a job.
 
-        Hosts are notified separately, by `servers.change`.
+        Hosts are notified separately, by `servers.update`.
         """
         self.woken.set()

@@ -44,9 +44,9 @@ class Action(NamedTuple):
 
     name: str
     states: tuple[str, ...]
-    task: str = ""
-    end: str = ""
-    during: tuple[str, ...] = ()  # Task states during which the action is also allowed.
+    task_state: str = ""
+    end_state: str = ""
+    allowed_during: tuple[str, ...] = ()  # Task states during which the action is also allowed.
 
 
 ACTIONS: dict[str, Action] = {
@@ -126,7 +126,7 @@ STATUSES: dict[str, dict[str, str]] = {
     OFFLOADED: {"": "SHELVED_OFFLOADED"},
     DELETED: {"": "DELETED"},
 }
-POWER_NUMBERS = {
+POWER_STATE_CODES = {
     contract.ABSENT: 0,
     contract.RUNNING: 1,
     contract.PAUSED: 3,
@@ -160,7 +160,7 @@ def action_conflict(
         return conflict(
             f"Cannot '{action_name}' instance {server_id} while it is in vm_state {vm_state}"
         )
-    if task_state and task_state not in entry.during and action != "delete":
+    if task_state and task_state not in entry.allowed_during and action != "delete":
         return conflict(
             f"Cannot '{action_name}' instance {server_id} while it is in task_state {task_state}"
         )
@@ -172,9 +172,9 @@ def render_diagram() -> str:
     lines = ["stateDiagram-v2"]
     edges: dict[tuple[str, str], list[str]] = {}
     for action in ACTIONS.values():
-        if not action.end or action.name == "delete":
+        if not action.end_state or action.name == "delete":
             continue
         for state in action.states or ("[*]",):
-            edges.setdefault((state, action.end), []).append(action.name)
+            edges.setdefault((state, action.end_state), []).append(action.name)
     lines += [f"    {start} --> {end}: {', '.join(names)}" for (start, end), names in edges.items()]
     return "\n".join(lines)

@@ -23,12 +23,12 @@ from core.sql.database import Connection, after_commit
 def subscribe(service: Service, callbacks: Callbacks) -> None:
     """Register the compute service's callbacks for ports, volumes and attachments."""
     for event in (Event.AFTER_UPDATE, Event.AFTER_DELETE):
-        callbacks.subscribe(partial(ports_changed, service), "port", event)
-    callbacks.subscribe(partial(volumes_extended, service), "volume", Event.AFTER_UPDATE)
+        callbacks.subscribe(partial(on_ports_changed, service), "port", event)
+    callbacks.subscribe(partial(on_volumes_extended, service), "volume", Event.AFTER_UPDATE)
     callbacks.subscribe(reject_delete_in_use, "attachment", Event.BEFORE_DELETE)
 
 
-async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str]) -> None:
+async def on_ports_changed(service: Service, db: Connection, port_ids: Sequence[str]) -> None:
     """Update the addresses of the interfaces whose ports changed.
 
     An interface whose port is gone is deleted and removed from the guest.
@@ -39,7 +39,9 @@ async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str
     nic_rows = await rows.fetch_all(db, sa.select(nics).where(nics.c.port_id.in_(port_ids)))
     ports_by_id = await get_ports(db, service, nic_rows)
     server = servers.TABLE
-    hosts_query = sa.select(server.c.host).where(server.c.id.in_([nic["server_id"] for nic in nic_rows]))
+    hosts_query = sa.select(server.c.host).where(
+        server.c.id.in_([nic["server_id"] for nic in nic_rows])
+    )
     for host in (await db.execute(hosts_query)).scalars() if nic_rows else ():
         notify_host(db, service, host)
     for nic in nic_rows:
@@ -50,7 +52,7 @@ async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str
             await rows.update(db, nics, nic["id"], {"addresses": address_entries(port)})
 
 
-async def volumes_extended(service: Service, db: Connection, volume_ids: Sequence[str]) -> None:
+async def on_volumes_extended(service: Service, db: Connection, volume_ids: Sequence[str]) -> None:
     """Record the new sizes of extended volumes and start jobs to notify the guests."""
     attached = (DISKS.c.volume_id.in_(volume_ids), DISKS.c.attachment_id.is_not(None))
     for disk in await rows.fetch_all(db, sa.select(DISKS).where(*attached)):
@@ -67,7 +69,7 @@ async def volumes_extended(service: Service, db: Connection, volume_ids: Sequenc
         owner = service.context(row["project_id"], row["user_id"])
         action = ActionStart("extend_volume", "disk.grow", row["task_state"])
         number = columns["command_number"]
-        await servers.begin(db, service, owner, row, action, columns, number=number)
+        await servers.start_action(db, service, owner, row, action, columns, number=number)
         after_commit(db, "compute", service.wake)
 
 

@@ -43,13 +43,13 @@ def clock_of(ballot: bytes) -> int:
     return int.from_bytes(ballot[6:13], "big")
 
 
-def had_by_all(floor: bytes) -> bytes:
+def mark_on_all_replicas(floor: bytes) -> bytes:
     """Return a range floor with the marker that every replica has received it."""
     return floor[:_PROPOSER] + _ALL
 
 
-def is_had_by_all(floor: bytes) -> bool:
-    """Return True if a range floor has the marker set by `had_by_all`."""
+def is_on_all_replicas(floor: bytes) -> bool:
+    """Return True if a range floor has the marker set by `mark_on_all_replicas`."""
     return floor[_PROPOSER:] == _ALL
 
 

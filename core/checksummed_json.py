@@ -14,7 +14,7 @@ from core.errors import Corrupt
 _START, _END = b',"sum":"', b'"}'
 _SUM_CHARS = 32
 _TAIL_BYTES = len(_START) + _SUM_CHARS + len(_END)
-TRIED_BYTES_MAX = 256 * 1024  # Trying every bit of a file this large takes most of a minute.
+REPAIR_BYTES_MAX = 256 * 1024  # Trying every bit of a file this large takes most of a minute.
 
 
 def with_sum(data: bytes) -> bytes:
@@ -38,7 +38,7 @@ def without_sum(data: bytes, name: str) -> bytes:
         return bytes(rest)
     if _START not in data:
         return data
-    for at in range(len(rest) if len(rest) <= TRIED_BYTES_MAX else 0):
+    for at in range(len(rest) if len(rest) <= REPAIR_BYTES_MAX else 0):
         for bit in range(8):
             rest[at] ^= 1 << bit
             if _tail_of(rest) == tail:

@@ -18,17 +18,17 @@ from core.sql.fair_lock import FairLock
 
 T = TypeVar("T")
 
-_LINES: WeakKeyDictionary[asyncio.AbstractEventLoop, FairLock] = WeakKeyDictionary()
+_LOCKS: WeakKeyDictionary[asyncio.AbstractEventLoop, FairLock] = WeakKeyDictionary()
 
 
 async def yield_to_others() -> None:
     """Yield to the event loop, queueing fairly with other long computations."""
-    lock = _LINES.setdefault(asyncio.get_running_loop(), FairLock())
+    lock = _LOCKS.setdefault(asyncio.get_running_loop(), FairLock())
     async with lock:
         await asyncio.sleep(0)
 
 
-async def in_turns(items: Iterable[T], batch_size: int) -> AsyncIterator[T]:
+async def iterate_cooperatively(items: Iterable[T], batch_size: int) -> AsyncIterator[T]:
     """Iterate over `items`, yielding to other tasks after every `batch_size` items."""
     for number, item in enumerate(items, 1):
         yield item

@@ -16,7 +16,7 @@ from core.env import Buffer
 IOV_MAX = 1024
 # Writes of at least this size are not kept in the page cache.
 STREAMING_BYTES_MIN = 1024 * 1024
-SWIFT_S = 0.001  # The longest sync that may block the event loop.
+FAST_WRITE_S = 0.001  # The longest sync that may block the event loop.
 STALLED_S = 0.05
 
 
@@ -41,10 +41,10 @@ def write_all(fd: int, buffers: Sequence[Buffer], offset: int) -> None:
         offset += written
         left -= written
         if left:
-            buffers = _after(buffers, written)
+            buffers = _remaining_buffers(buffers, written)
 
 
-def _after(buffers: Sequence[Buffer], written: int) -> list[Buffer]:
+def _remaining_buffers(buffers: Sequence[Buffer], written: int) -> list[Buffer]:
     """Return the buffers that remain after the first `written` bytes."""
     index = 0
     while written >= len(buffers[index]):
@@ -77,7 +77,7 @@ class Writer:
     """
 
     def __init__(self, alone: Callable[[], bool] = always) -> None:
-        self._alone = alone
+        self._may_block = alone
         self._began_s: float | None = None  # Start time of the running operation.
         self._queue: queue.SimpleQueue[tuple[asyncio.Future[None], Callable[[], None]]] = (
             queue.SimpleQueue()
@@ -93,7 +93,10 @@ class Writer:
         Raises:
             OSError: The operation failed.
         """
-        if self._took_s >= min(SWIFT_S, time.monotonic() - self._ended_s) or not self._alone():
+        if (
+            self._took_s >= min(FAST_WRITE_S, time.monotonic() - self._ended_s)
+            or not self._may_block()
+        ):
             return False
         error = self._timed(operation)
         if error is not None:

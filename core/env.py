@@ -61,7 +61,7 @@ class File(Protocol):
         """Read with a blocking call, for use in recovery before a node serves requests."""
         ...
 
-    def settle(self, offset: int) -> None:
+    def flush_and_evict(self, offset: int) -> None:
         """Flush and evict cached data from `offset` on, so that reads come from the disk.
 
         Raises:
@@ -88,7 +88,7 @@ class File(Protocol):
         """
         ...
 
-    def named(self) -> bool:
+    def is_at_path(self) -> bool:
         """Return True if the file's path still refers to it.
 
         That is not the case after it is removed, moved or hidden by a mount.
@@ -199,7 +199,7 @@ class Disk(Protocol):
         """
         ...
 
-    def set_aside(self) -> int:
+    def reserve_space(self) -> int:
         """Reserve space for small writes on a full disk; return the bytes now reserved."""
         ...
 

@@ -22,16 +22,16 @@ class Faults:
 
     def __init__(self, path: str) -> None:
         self._path = Path(path)
-        self._looked = 0.0
+        self._reloaded_at = 0.0
         self._stamp = -1
         self._clock_skew_us = 0
         self._disks: dict[str, FaultyDisk] = {}
 
-    def _look(self) -> None:
+    def _reload(self) -> None:
         now = time.monotonic()
-        if now - self._looked < self.EVERY_S:
+        if now - self._reloaded_at < self.EVERY_S:
             return
-        self._looked = now
+        self._reloaded_at = now
         with contextlib.suppress(OSError, msgspec.MsgspecError):
             stamp = self._path.stat().st_mtime_ns
             if stamp != self._stamp:
@@ -42,18 +42,18 @@ class Faults:
 
     def clock_skew_us(self) -> int:
         """Return the offset to add to the wall clock, in microseconds."""
-        self._look()
+        self._reload()
         return self._clock_skew_us
 
     def disk(self, path: str) -> FaultyDisk | None:
         """Return the fault configured for the disk that holds `path`, if any."""
-        self._look()
+        self._reload()
         for root, fault in self._disks.items():
             if path.startswith(root):
                 return fault
         return None
 
-    def strike(self, path: str, *, writing: bool) -> None:
+    def inject(self, path: str, *, writing: bool) -> None:
         """Apply a disk's configured delay or OSError; call this only where blocking is safe."""
         fault = self.disk(path)
         if fault is None:

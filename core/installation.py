@@ -106,17 +106,17 @@ def _direct_url(config: Config, port: int) -> str:
     return f"{'https' if config.certificate else 'http'}://{host_of(config)}:{port}"
 
 
-def near_url(config: Config, port: int) -> str:
+def local_url(config: Config, port: int) -> str:
     """Return the plain HTTP URL at which local programs reach a port of this machine."""
     return f"http://{host_of(config)}:{port}"
 
 
-def doors_of(config: Config) -> tuple[str, ...]:
+def public_addresses(config: Config) -> tuple[str, ...]:
     """Return the public HOST:PORT of the object store and of the other APIs."""
     return tuple(urlsplit(url).netloc for url in (object_url(config), api_url(config)))
 
 
-def reach_of(config: Config) -> str:
+def reachable_host(config: Config) -> str:
     """Return the address at which other machines reach this one's daemons, in URL form.
 
     This is usually the client address. If that is a loopback address, the cluster address is used
@@ -128,11 +128,11 @@ def reach_of(config: Config) -> str:
     return config.cluster_listen.rpartition(":")[0]
 
 
-def binding_of(config: Config) -> str:
+def bind_address(config: Config) -> str:
     """Return the bind address for daemons that other machines connect to."""
     if config.listen in {"0.0.0.0", "::"}:  # noqa: S104
         return config.listen
-    return reach_of(config).strip("[]")
+    return reachable_host(config).strip("[]")
 
 
 def is_loopback(host: str) -> bool:
@@ -184,7 +184,7 @@ class Installation:
         self.object_keys = self.data / "keys" / "objects"  # Master keys of encrypted objects.
         self.known = self.data / "known"
         self.identity = self.data / "identity"
-        self.own_certificate = (self.data / "tls" / "own.crt", self.data / "tls" / "own.key")
+        self.generated_certificate = (self.data / "tls" / "own.crt", self.data / "tls" / "own.key")
         self.pid_file = self.run / "supervisor.pid"
         self.state_file = self.run / "state.json"
         # Exists after the supervisor has received a stop request.
@@ -209,7 +209,7 @@ class Installation:
         config = self._load(CONFIG, Config)
         if not config.certificate:
             return config
-        return self._with_files(config, lambda path: self.data / path)
+        return self._map_certificate_paths(config, lambda path: self.data / path)
 
     def secrets(self) -> Secrets:
         """Return the secrets.
@@ -248,7 +248,7 @@ class Installation:
         moved.
         """
         if config.certificate:
-            config = self._with_files(config, self._from_here)
+            config = self._map_certificate_paths(config, self._relative_path)
         self._write(CONFIG, msgspec.structs.replace(config, data_format=DATA_FORMAT))
 
     def upgrade_data_format(self) -> None:
@@ -261,10 +261,10 @@ class Installation:
         if config.data_format < DATA_FORMAT:
             self.write_config(config)
 
-    def _from_here(self, path: Path) -> Path:
+    def _relative_path(self, path: Path) -> Path:
         return path.relative_to(self.data) if path.is_relative_to(self.data) else path
 
-    def _with_files(self, config: Config, transform: Callable[[Path], Path]) -> Config:
+    def _map_certificate_paths(self, config: Config, transform: Callable[[Path], Path]) -> Config:
         """Return the settings with a function applied to the certificate and key paths."""
         certificate, key = (
             str(transform(Path(file_path)))
@@ -276,7 +276,7 @@ class Installation:
         text = msgspec.json.format(msgspec.json.encode(value), indent=2) + b"\n"
         write_durably(self.data / name, text)
 
-    def listens(self, config: Config) -> str:
+    def objectd_base_address(self, config: Config) -> str:
         """Return the base address for this node's objectd processes; see `ring.new_devices`."""
         if config.cluster_listen is None:
             return f"unix:{self.run}"
@@ -294,9 +294,11 @@ class Installation:
             return path
         parts = path.parts[1:]
         candidates = (self.data.joinpath(*parts[start:]) for start in range(len(parts)))
-        return next((candidate for candidate in candidates if (candidate / IDENTITY).exists()), path)
+        return next(
+            (candidate for candidate in candidates if (candidate / IDENTITY).exists()), path
+        )
 
-    def takes_device(self, path: Path, begun: tuple[str, ...] = ()) -> bool:
+    def accepts_device(self, path: Path, begun: tuple[str, ...] = ()) -> bool:
         """Return True if a new device may be created at `path`, following symlinks.
 
         It must be directly in `devices`, or an empty directory that is not reserved for other

@@ -6,32 +6,32 @@ everything.
 
 from __future__ import annotations
 
-LASTING_S = 3600.0
+JUMP_CONFIRM_S = 3600.0
 SECOND_US = 1_000_000
 # Tolerance between readings, since the two clocks are never read at exactly the same moment.
-NO_LEAP_US = SECOND_US
+JUMP_TOLERANCE_US = SECOND_US
 
 
 class JumpSafeClock:
-    """A wall clock that accepts forward jumps only after `LASTING_S`.
+    """A wall clock that accepts forward jumps only after `JUMP_CONFIRM_S`.
 
     `known_us` is a trusted time, taken when the monotonic clock showed `steady_s`.
     """
 
     def __init__(self, known_us: int, steady_s: float) -> None:
         # Offset from the monotonic clock.
-        self._ahead_us = known_us - int(steady_s * SECOND_US)
+        self._offset_us = known_us - int(steady_s * SECOND_US)
         # The offset after a pending jump, and when the jump was first observed.
-        self._leap: tuple[int, float] | None = None
+        self._pending_jump: tuple[int, float] | None = None
 
     def read_us(self, wall_us: int, steady_s: float) -> int:
         """Return the trusted time, which is never later than `wall_us`."""
         steady_us = int(steady_s * SECOND_US)
         offset_us = wall_us - steady_us
-        if offset_us > self._ahead_us + NO_LEAP_US:
-            if self._leap is None or offset_us > self._leap[0] + NO_LEAP_US:
-                self._leap = offset_us, steady_s
-            if steady_s - self._leap[1] < LASTING_S:
-                return steady_us + self._ahead_us
-        self._ahead_us, self._leap = offset_us, None
+        if offset_us > self._offset_us + JUMP_TOLERANCE_US:
+            if self._pending_jump is None or offset_us > self._pending_jump[0] + JUMP_TOLERANCE_US:
+                self._pending_jump = offset_us, steady_s
+            if steady_s - self._pending_jump[1] < JUMP_CONFIRM_S:
+                return steady_us + self._offset_us
+        self._offset_us, self._pending_jump = offset_us, None
         return wall_us

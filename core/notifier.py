@@ -46,22 +46,22 @@ class Notifier:
         finally:
             # Time spent in a long poll does not count as request latency.
             if (trace := TRACE.get()) is not None:
-                trace.rested_s += asyncio.get_running_loop().time() - began_s
+                trace.long_poll_s += asyncio.get_running_loop().time() - began_s
         return True
 
 
-class Feeds:
+class NotifierRegistry:
     """Independent notifiers by name, each dropped when it is no longer referenced."""
 
     def __init__(self) -> None:
-        self._feeds = WeakValueDictionary[str, Notifier]()
+        self._notifiers = WeakValueDictionary[str, Notifier]()
 
     def of(self, name: str) -> Notifier:
         """Return the notifier for a name, creating it if needed."""
-        return self._feeds.setdefault(name, Notifier())
+        return self._notifiers.setdefault(name, Notifier())
 
     def wake(self, name: str | None) -> None:
         """Wake the waiters of a named notifier; None is ignored."""
-        notifier = self._feeds.get(name or "")
+        notifier = self._notifiers.get(name or "")
         if notifier is not None:
             notifier.wake()

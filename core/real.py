@@ -56,7 +56,7 @@ TOKEN_BYTES = 8
 NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 
 
-def worked_s() -> float:
+def thread_cpu_s() -> float:
     """Return this thread's CPU time, which, unlike loop time, advances within an iteration."""
     return time.thread_time()
 
@@ -68,7 +68,7 @@ class RealEnv:
         self._pool = ThreadPoolExecutor(workers, thread_name_prefix="offload")
         # On Linux, niceness is per thread.
         self._idle = ThreadPoolExecutor(1, "idle", initializer=os.nice, initargs=(IDLE_NICE,))
-        self._turns = {self._pool: FairLock(workers), self._idle: FairLock()}
+        self._pool_locks = {self._pool: FairLock(workers), self._idle: FairLock()}
 
     def wall_us(self) -> int:
         """Return microseconds since the Unix epoch."""
@@ -89,7 +89,7 @@ class RealEnv:
         Threads are shared fairly among requesters.
         """
         pool = self._idle if idle else self._pool
-        async with self._turns[pool]:
+        async with self._pool_locks[pool]:
             return await asyncio.get_running_loop().run_in_executor(pool, function)
 
     def yield_cpu(self) -> None:
@@ -179,11 +179,11 @@ class RealFile:
         self._ballast = ballast
         self._reading = 0
         self._appending = False
-        self._small = 0  # Number of consecutive small appends.
+        self._small_appends = 0  # Number of consecutive small appends.
         self._closing = False
         # An empty file is new, or its creator died before the name was durable. The first append
         # syncs the directory.
-        self._nameless = not self._size
+        self._needs_directory_sync = not self._size
 
     @property
     def size(self) -> int:
@@ -207,9 +207,9 @@ class RealFile:
 
     def _append(self, buffers: Sequence[Buffer], total: int) -> None:
         offset = self._size
-        self._small = self._small + 1 if total <= SMALL_BYTES else 0
+        self._small_appends = self._small_appends + 1 if total <= SMALL_BYTES else 0
         if FAULTS is not None:
-            FAULTS.strike(self._path, writing=True)
+            FAULTS.inject(self._path, writing=True)
         try:
             self._write(buffers, offset, total)
         except OSError as error:
@@ -219,16 +219,16 @@ class RealFile:
                 raise
             self._write(buffers, offset, total)
         os.fdatasync(self._fd)
-        if self._nameless:
+        if self._needs_directory_sync:
             sync_directory(Path(self._path).parent)
-            self._nameless = False
+            self._needs_directory_sync = False
 
     def _write(self, buffers: Sequence[Buffer], offset: int, total: int) -> None:
         if offset + total <= self._filled:
             # Write the last page in full, so that the kernel need not read it first.
             rest = min(-(offset + total) % PAGE_BYTES, self._filled - offset - total)
             write_all(self._fd, [*buffers, ZEROS[:rest]], offset)
-        elif self._small < SMALL_COUNT:
+        elif self._small_appends < SMALL_COUNT:
             write_all(self._fd, buffers, offset)
         else:
             self._write_ahead(buffers, offset, total)
@@ -245,7 +245,7 @@ class RealFile:
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
         """Read from the page cache only, or return None."""
-        buffer = bytearray(self._within(offset, length))
+        buffer = bytearray(self._clip_length(offset, length))
         if not _fill_cached(self._fd, self._path, offset, buffer):
             return None
         return bytes(buffer) if length < 65536 else buffer  # type: ignore[return-value]
@@ -253,7 +253,7 @@ class RealFile:
     def will_read(self, offset: int, length: int) -> None:
         os.posix_fadvise(self._fd, offset, length, os.POSIX_FADV_WILLNEED)
 
-    def _within(self, offset: int, length: int) -> int:
+    def _clip_length(self, offset: int, length: int) -> int:
         """Return the length of a range after clipping it to the end of the file."""
         return max(0, min(length, self._size - offset))
 
@@ -279,8 +279,8 @@ class RealFile:
     def read_now(self, offset: int, length: int) -> bytes:
         """Read up to `length` bytes with blocking calls."""
         if FAULTS is not None:
-            FAULTS.strike(self._path, writing=False)
-        length = self._within(offset, length)
+            FAULTS.inject(self._path, writing=False)
+        length = self._clip_length(offset, length)
         parts: list[bytes] = []
         while length > 0:
             part = os.pread(self._fd, length, offset)
@@ -291,8 +291,8 @@ class RealFile:
             length -= len(part)
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
-    def settle(self, offset: int) -> None:
-        settle(self._fd, offset)
+    def flush_and_evict(self, offset: int) -> None:
+        flush_and_evict(self._fd, offset)
 
     async def punch(self, holes: Sequence[tuple[int, int]]) -> bool:
         """Punch holes in a thread of the reader pool."""
@@ -302,7 +302,7 @@ class RealFile:
         """Truncate and sync in the writer's thread, so that the event loop is not blocked."""
         await self._writer.submit(lambda: self.truncate(self._size))
 
-    def named(self) -> bool:
+    def is_at_path(self) -> bool:
         try:
             return os.path.samestat(Path(self._path).stat(), os.fstat(self._fd))
         except OSError:
@@ -391,7 +391,7 @@ class RealDisk:
         except OSError:
             return ""
 
-    def set_aside(self) -> int:
+    def reserve_space(self) -> int:
         """Rebalance the ballast file and return its size."""
         self._ballast.balance()
         return self._ballast.size
@@ -412,7 +412,7 @@ def _punch(fd: int, offset: int, length: int) -> bool:
     raise OSError(error, os.strerror(error))
 
 
-def settle(fd: int, offset: int) -> None:
+def flush_and_evict(fd: int, offset: int) -> None:
     """Flush a file and evict its cached pages from `offset` on.
 
     Raises:
@@ -430,7 +430,7 @@ def boot_id() -> bytes:
     return b""
 
 
-def memory_id(path: Path) -> bytes:
+def page_cache_id(path: Path) -> bytes:
     """Return an identifier of a directory's page cache, or empty bytes if unknown.
 
     Unsynced writes there are intact as long as the identifier is unchanged and no write has failed.
@@ -488,11 +488,11 @@ def make_directory(path: Path) -> None:
         return
     make_directory(path.parent)
     path.mkdir(exist_ok=True, mode=0o700)
-    leave_to_owner(path)
+    chown_to_owner(path)
     sync_directory(path.parent)
 
 
-def leave_to_owner(path: Path, *, of: Path | None = None) -> None:
+def chown_to_owner(path: Path, *, of: Path | None = None) -> None:
     """If running as root, give a new file to the owner of its directory, or of `of`."""
     if owner := _other_owner(of or path.parent):
         os.lchown(path, *owner)

@@ -17,7 +17,7 @@ from core.limits import MIB
 NAME = "ballast"
 BYTES = 8 * MIB
 STEP_BYTES = 2 * MIB  # Released per step.
-LEFT_BYTES = 1 * MIB  # Ballast is released when free space falls below this.
+LOW_SPACE_BYTES = 1 * MIB  # Ballast is released when free space falls below this.
 PLENTY_BYTES = 64 * MIB
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT})
 
@@ -38,7 +38,7 @@ class Ballast:
         """Release ballast if the disk is nearly full, or refill it if space is plentiful."""
         if self.size < BYTES:
             self._fill()
-        if self.size and _free_bytes(self._path.parent) < LEFT_BYTES:
+        if self.size and _free_bytes(self._path.parent) < LOW_SPACE_BYTES:
             self.release()
 
     def release(self) -> bool:
@@ -71,5 +71,5 @@ def _free_bytes(path: Path) -> int:
     try:
         status = os.statvfs(path)
     except OSError:
-        return LEFT_BYTES  # Free space is unknown, so return a value that changes nothing.
+        return LOW_SPACE_BYTES  # Free space is unknown, so return a value that changes nothing.
     return status.f_bavail * status.f_frsize

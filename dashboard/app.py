@@ -41,8 +41,8 @@ from dashboard.services import missing_for_page
 
 log = logging.getLogger("ringstack.console")
 
-Page = Callable[[PageRequest], Awaitable[Response]]
-PAGES: dict[tuple[str, str], Page] = {
+PageHandler = Callable[[PageRequest], Awaitable[Response]]
+PAGES: dict[tuple[str, str], PageHandler] = {
     ("GET", "/overview"): overview.overview,
     ("GET", "/ring"): ring.ring,
     ("GET", "/ring/change"): ring.change,
@@ -166,12 +166,12 @@ WITHOUT_PROJECT = (
     "/project",
     "/user",
 )  # Pages that are also available to users without a project.
-POLICY = (
+CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: {0}; "
     "media-src {0}; "
     "connect-src 'self' {0}; form-action 'self' {0}; base-uri 'none'; frame-ancestors 'none'"
 )
-SITE = re.compile(r"(https?://)(.*?)(:\d+)?")
+ORIGIN = re.compile(r"(https?://)(.*?)(:\d+)?")
 CSP_HOST = re.compile(r"[A-Za-z0-9.-]+")  # Host names that the CSP grammar can express.
 
 
@@ -179,12 +179,12 @@ class Console:
     """Web console that renders its pages from the cloud's APIs."""
 
     def __init__(self, console: ConsoleContext) -> None:
-        self._site = console
+        self._console = console
 
     async def handle(self, request: Request) -> Response:
         """Handle a browser request and add the security headers to the response."""
-        context = PageRequest(self._site, request, {})
-        request_id = request.context["id"] = f"req-{uuid_text(self._site.env)}"
+        context = PageRequest(self._console, request, {})
+        request_id = request.context["id"] = f"req-{uuid_text(self._console.env)}"
         try:
             response = await self._dispatch(context)
         except BodyTruncated:
@@ -196,7 +196,10 @@ class Console:
             text = f"Internal console error. See the log for request {request_id}.\n".encode()
             response = Response(500, [("Content-Type", "text/plain")], text)
         response.headers += [
-            ("Content-Security-Policy", POLICY.format(source_of(context.object_site))),
+            (
+                "Content-Security-Policy",
+                CONTENT_SECURITY_POLICY.format(csp_source(context.object_site)),
+            ),
             ("x-openstack-request-id", request_id),
             ("X-Content-Type-Options", "nosniff"),
             ("Referrer-Policy", "same-origin"),
@@ -219,20 +222,20 @@ class Console:
             return asset_response
         method = "GET" if request.method == "HEAD" else request.method
         if path == "/ticket" and method == "POST":
-            return await self._ticket(context)
+            return await self._create_login_link(context)
         if method != "GET" and not login.is_same_origin(request):
             message = f"The request did not come from the console at {request.site}{PREFIX}."
             raise Refused("OtherOrigin", message)
         if path == "/login":
             if method != "POST":
-                return _log_in_page(context)
+                return _login_page(context)
             await context.read_form(login.FORM_BYTES_MAX)
             return await self._log_in(context)
         if path == "/enter":
             if method == "POST":
                 await context.read_form(login.FORM_BYTES_MAX)
             return self._redeem_ticket(context)
-        context.set_session(await login.session_of(context, login.token_of(request)))
+        context.set_session(await login.validate_token(context, login.token_of(request)))
         session = context.session
         if method == "POST" and not path.endswith("/sign"):
             await context.read_form()
@@ -251,12 +254,12 @@ class Console:
         if path in {"", "/"}:
             return login.redirect(f"{PREFIX}/overview")
         if (context.field("shown_in") or context.query.get("shown_in")) not in {None, session.mark}:
-            current_login = f"you are now {session.user_name} in {session.project_name or 'no project'}"
-            message = (
-                f"No changes were made: the page belongs to another session or project, and {current_login}."
+            current_login = (
+                f"you are now {session.user_name} in {session.project_name or 'no project'}"
             )
+            message = f"No changes were made: the page belongs to another session or project, and {current_login}."
             raise Refused("OtherProject", message)
-        page, context.path_params = page_of(method, path)
+        page, context.path_params = find_route(method, path)
         if not session.project_id and not path.startswith(WITHOUT_PROJECT):
             return await show(context, "no-project.html")
         if kinds := missing_for_page(path, session.missing_services):
@@ -266,18 +269,18 @@ class Console:
     async def _log_in(self, context: PageRequest) -> Response:
         session, template_vars = await login.log_in(context)
         if session is None:
-            return _log_in_page(context, 401, **template_vars)
+            return _login_page(context, 401, **template_vars)
         destination = login.safe_redirect_target(context.field("next"))
         return login.redirect(destination, login.set_cookie_header(context.request, session.token))
 
-    async def _ticket(self, context: PageRequest) -> Response:
+    async def _create_login_link(self, context: PageRequest) -> Response:
         """Return a one-time login link for the token in the `X-Auth-Token` header.
 
         Pages of other sites cannot send that header.
         """
         token = context.request.header("x-auth-token") or ""
-        context.set_session(await login.session_of(context, token))
-        ticket = self._site.tickets.create(context.session)
+        context.set_session(await login.validate_token(context, token))
+        ticket = self._console.tickets.create(context.session)
         url = f"{context.request.site}{PREFIX}/enter?{urlencode({'ticket': ticket})}"
         return Response(
             200, [("Content-Type", "application/json")], msgspec.json.encode({"url": url})
@@ -290,14 +293,14 @@ class Console:
         """
         is_confirmed = context.request.method == "POST"
         ticket = context.field("ticket") or context.query.get("ticket", "")
-        session = self._site.tickets.find(ticket)
+        session = self._console.tickets.find(ticket)
         if session is None:
-            return _log_in_page(
+            return _login_page(
                 context, 401, message="This login link has expired or was already used."
             )
         if not is_confirmed:
             return render_anonymous(context, "redeem-ticket.html", ticket=ticket, session=session)
-        self._site.tickets.revoke(ticket)
+        self._console.tickets.revoke(ticket)
         return login.redirect(
             f"{PREFIX}/overview", login.set_cookie_header(context.request, session.token)
         )
@@ -310,10 +313,12 @@ class Console:
                 return login.redirect(f"{PREFIX}/login", *login.clear_cookie_headers(request))
             if request.method != "GET":
                 context.form = {"next": [_referring_page(request)]}
-                return _log_in_page(context, 401, message=error.message, unsent="yes")
+                return _login_page(context, 401, message=error.message, unsent="yes")
             target = f"{request.path}?{request.query}" if request.query else request.path
             destination = "" if request.path == PREFIX else f"?next={quote(target, safe='')}"
-            return login.redirect(f"{PREFIX}/login{destination}", *login.clear_cookie_headers(request))
+            return login.redirect(
+                f"{PREFIX}/login{destination}", *login.clear_cookie_headers(request)
+            )
         missing = isinstance(error, NotFound)
         status = 404 if missing else 400 if isinstance(error, Refused) else 503
         if error.code == "OtherProject":
@@ -330,21 +335,23 @@ class Console:
             return Response(status, [("Content-Type", "text/plain; charset=utf-8")], text)
 
 
-def _log_in_page(context: PageRequest, status: int = 200, **template_vars: str) -> Response:
+def _login_page(context: PageRequest, status: int = 200, **template_vars: str) -> Response:
     """Render the login form, keeping the submitted values except the password."""
     form_values = {name: context.field(name) for name in ("name", "domain")}
     next_path = login.safe_redirect_target(context.field("next") or context.query.get("next", ""))
     variables = {"message": "", "receipt": "", "expired": "", "unsent": "", **template_vars}
-    return render_anonymous(context, "login.html", status, **form_values, **variables, next=next_path)
+    return render_anonymous(
+        context, "login.html", status, **form_values, **variables, next=next_path
+    )
 
 
-def source_of(origin: str) -> str:
+def csp_source(origin: str) -> str:
     """Return a site as a Content-Security-Policy source expression.
 
     CSP cannot express an IPv6 address or a name containing "_", so those become any host at the
     same port.
     """
-    match = SITE.fullmatch(origin)
+    match = ORIGIN.fullmatch(origin)
     if match is None or CSP_HOST.fullmatch(match[2]):
         return origin
     return f"{match[1]}*{match[3] or ''}"
@@ -354,13 +361,13 @@ def _referring_page(request: Request) -> str:
     """Return the page that submitted the form, or "" if it is unknown or not GET-able."""
     referrer = login.referrer_path(request)
     try:
-        page_of("GET", referrer.partition("?")[0].removeprefix(PREFIX))
+        find_route("GET", referrer.partition("?")[0].removeprefix(PREFIX))
     except NotFound:
         return ""
     return referrer
 
 
-def page_of(method: str, path: str) -> tuple[Page, dict[str, str]]:
+def find_route(method: str, path: str) -> tuple[PageHandler, dict[str, str]]:
     """Return the handler and path variables for a path below the console prefix.
 
     Raises:
@@ -376,6 +383,8 @@ def page_of(method: str, path: str) -> tuple[Page, dict[str, str]]:
             segment[1:-1]: unquote(part) for segment, part in pairs if segment.startswith("{")
         }
         has_valid_variables = all(part and "/" not in part for part in variables.values())
-        if has_valid_variables and all(segment.startswith("{") or segment == part for segment, part in pairs):
+        if has_valid_variables and all(
+            segment.startswith("{") or segment == part for segment, part in pairs
+        ):
             return page, variables
     raise NotFound("NoPage", "Page not found.")

@@ -28,7 +28,7 @@ def _link(page: str, resource_id: str) -> str:
 
 
 async def _failed_servers(context: PageRequest) -> list[Failure]:
-    path = f"{servers.TOP}/servers/detail?status=ERROR&limit={LIMIT}"
+    path = f"{servers.API_PATH}/servers/detail?status=ERROR&limit={LIMIT}"
     reply = raise_for_status(
         servers.SERVICE, await context.call_api("GET", path, headers=servers.VERSION)
     )
@@ -71,7 +71,7 @@ async def _failed_stacks(context: PageRequest) -> list[Failure]:
 async def _firing_alarms(context: PageRequest) -> list[Failure]:
     query = urlencode({"q.field": "state", "q.op": "eq", "q.value": "alarm", "limit": LIMIT})
     reply = raise_for_status(
-        alarms.SERVICE, await context.call_api("GET", f"{alarms.TOP}/alarms?{query}")
+        alarms.SERVICE, await context.call_api("GET", f"{alarms.API_PATH}/alarms?{query}")
     )
     return [
         Failure(

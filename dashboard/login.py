@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.http.message import Request, Response
-from dashboard.request_context import PREFIX, PageRequest, Reply, raise_for_status, reason_of
+from dashboard.request_context import PREFIX, PageRequest, Reply, error_message_of, raise_for_status
 from dashboard.services import missing_services
 from dashboard.session import Session
 
@@ -25,7 +25,7 @@ EXPIRED = re.compile(r"needs to be changed for user: (\w+)")
 FORM_BYTES_MAX = 32 * 1024  # Limit for unauthenticated forms.
 
 
-def cookie_at(site: str) -> str:
+def cookie_name_for(site: str) -> str:
     """Return the session cookie name, which includes the site's scheme and port.
 
     With a shared name, two clouds on different ports of one host would log each other out. Browsers
@@ -37,7 +37,7 @@ def cookie_at(site: str) -> str:
 
 def _tokens_of(request: Request) -> list[str]:
     pairs = [part.strip().partition("=") for part in (request.header("cookie") or "").split(";")]
-    cookie_name = cookie_at(request.site)
+    cookie_name = cookie_name_for(request.site)
     return [value for name, _, value in pairs if name == cookie_name]
 
 
@@ -49,7 +49,12 @@ def token_of(request: Request) -> str:
 
 def set_cookie_header(request: Request, token: str) -> tuple[str, str]:
     """Return a Set-Cookie header that stores the token, or clears it if empty."""
-    attributes = [f"{cookie_at(request.site)}={token}", f"Path={PREFIX}", "HttpOnly", "SameSite=Lax"]
+    attributes = [
+        f"{cookie_name_for(request.site)}={token}",
+        f"Path={PREFIX}",
+        "HttpOnly",
+        "SameSite=Lax",
+    ]
     if request.scheme == "https":
         attributes.append("Secure")
     if not token:
@@ -69,13 +74,13 @@ def clear_cookie_headers(request: Request) -> list[tuple[str, str]]:
     parent_paths = ["/".join(parts[:end]) for end in range(1, len(parts) + 1)]
     host = request.site.partition("://")[2].partition(":")[0]
     return [
-        ("Set-Cookie", f"{cookie_at(request.site)}=; Path={path}; Max-Age=0{domain}")
+        ("Set-Cookie", f"{cookie_name_for(request.site)}=; Path={path}; Max-Age=0{domain}")
         for path in (*parent_paths[1:], *(f"{path}/" for path in parent_paths))
         for domain in ("", f"; Domain={host}")
     ]
 
 
-async def session_of(context: PageRequest, token: str) -> Session | None:
+async def validate_token(context: PageRequest, token: str) -> Session | None:
     """Validate a token and return its session, or None if the token is invalid."""
     if not token or not token.isascii():
         return None
@@ -110,7 +115,7 @@ async def log_in(context: PageRequest) -> tuple[Session | None, dict[str, str]]:
             message = (
                 "The current password is incorrect."
                 if reply.status == 401
-                else reason_of(reply.body)
+                else error_message_of(reply.body)
             )
             return None, {"expired": expired, "message": message}
         password = context.field("new")
@@ -120,11 +125,13 @@ async def log_in(context: PageRequest) -> tuple[Session | None, dict[str, str]]:
         credentials = {"user": {**user, "password": password}}
         identity = {"methods": ["password"], "password": credentials}
     headers = {RECEIPT: receipt} if receipt and receipt.isascii() else {}
-    reply = await context.call_api("POST", TOKENS, {"auth": {"identity": identity}}, headers=headers)
+    reply = await context.call_api(
+        "POST", TOKENS, {"auth": {"identity": identity}}, headers=headers
+    )
     if reply.status != 201:
         if RECEIPT in reply.headers:
             return None, {"receipt": reply.headers[RECEIPT], "message": "Enter your passcode."}
-        message = reason_of(reply.body) or "The identity service rejected the login."
+        message = error_message_of(reply.body) or "The identity service rejected the login."
         if match := EXPIRED.search(message):
             return None, {
                 "expired": match[1],
@@ -139,12 +146,14 @@ async def log_in(context: PageRequest) -> tuple[Session | None, dict[str, str]]:
 
 async def _scope_to_first_project(context: PageRequest, session: Session) -> Session:
     """Scope an unscoped session to the user's first project, if there is one."""
-    projects = await projects_of(context, session)
-    scoped_session = await scope_to_project(context, session, projects[0]["id"]) if projects else None
+    projects = await list_projects(context, session)
+    scoped_session = (
+        await scope_to_project(context, session, projects[0]["id"]) if projects else None
+    )
     return scoped_session or session
 
 
-async def projects_of(context: PageRequest, session: Session) -> list[dict[str, Any]]:
+async def list_projects(context: PageRequest, session: Session) -> list[dict[str, Any]]:
     """Return the projects available to the user, sorted by name."""
     headers = {"x-auth-token": session.token}
     reply = await context.call_api("GET", "/identity/v3/auth/projects", headers=headers)
@@ -154,7 +163,9 @@ async def projects_of(context: PageRequest, session: Session) -> list[dict[str, 
     return sorted(projects, key=lambda project: str(project["name"]))
 
 
-async def scope_to_project(context: PageRequest, session: Session, project_id: str) -> Session | None:
+async def scope_to_project(
+    context: PageRequest, session: Session, project_id: str
+) -> Session | None:
     """Return a session scoped to another project, or None if access is denied."""
     identity = {"methods": ["token"], "token": {"id": session.token}}
     scope = {"project": {"id": project_id}}
@@ -208,7 +219,11 @@ def safe_redirect_target(path: str) -> str:
     This prevents open redirects after login.
     """
     is_console_page = path.startswith(f"{PREFIX}/") and "//" not in path.partition("?")[0]
-    return path if is_console_page and "\\" not in path and path.isprintable() else f"{PREFIX}/overview"
+    return (
+        path
+        if is_console_page and "\\" not in path and path.isprintable()
+        else f"{PREFIX}/overview"
+    )
 
 
 def redirect(location: str, *headers: tuple[str, str]) -> Response:

@@ -15,7 +15,7 @@ PER_USER_MAX = 10  # Per user; the oldest tickets are evicted first.
 
 class _Ticket(NamedTuple):
     session: Session
-    until_us: int
+    expires_us: int
 
 
 class LoginLinks:
@@ -32,7 +32,7 @@ class LoginLinks:
         """
         now_us = self._env.wall_us()
         valid_tickets = {
-            name: entry for name, entry in self._tickets.items() if entry.until_us > now_us
+            name: entry for name, entry in self._tickets.items() if entry.expires_us > now_us
         }
         user_tickets = [
             name
@@ -42,19 +42,19 @@ class LoginLinks:
         for name in user_tickets[::-1][PER_USER_MAX - 1 :]:
             del valid_tickets[name]
         ticket = base64.urlsafe_b64encode(self._env.random_bytes(24)).decode()
-        self._tickets = {**valid_tickets, _name(ticket): _Ticket(session, now_us + TICKET_TTL_US)}
+        self._tickets = {**valid_tickets, _digest(ticket): _Ticket(session, now_us + TICKET_TTL_US)}
         return ticket
 
     def find(self, ticket: str) -> Session | None:
         """Return a ticket's session, or None if the ticket is unknown or expired."""
-        entry = self._tickets.get(_name(ticket))
-        return entry.session if entry and entry.until_us > self._env.wall_us() else None
+        entry = self._tickets.get(_digest(ticket))
+        return entry.session if entry and entry.expires_us > self._env.wall_us() else None
 
     def revoke(self, ticket: str) -> None:
         """Invalidate a ticket."""
-        self._tickets.pop(_name(ticket), None)
+        self._tickets.pop(_digest(ticket), None)
 
 
-def _name(ticket: str) -> bytes:
+def _digest(ticket: str) -> bytes:
     """Hash a ticket for lookup, so that timing does not reveal how close a guess is."""
     return hashlib.sha256(ticket.encode()).digest()

@@ -26,12 +26,12 @@ from dashboard.request_context import PREFIX, PageRequest, Reply, raise_for_stat
 
 SLICES = 128
 ITEMS_MAX = 8
-NEAR_PERCENT = 80
+NEARLY_FULL_PERCENT = 80
 REDUNDANCY = "redundancy"  # This finding is shown beside the capacity, where copies are counted.
-QUOTA = "x-account-meta-quota-bytes"
+QUOTA_HEADER = "x-account-meta-quota-bytes"
 
 
-class Todo(NamedTuple):
+class AttentionItem(NamedTuple):
     """Item in the "Needs attention" list. `severity` is "bad", "warn" or "move"."""
 
     severity: str
@@ -57,7 +57,9 @@ class Limit(NamedTuple):
     @property
     def severity(self) -> str:
         """Severity: "bad" when full, "warn" when nearly full, otherwise ""."""
-        return "bad" if self.percent >= 100 else "warn" if self.percent >= NEAR_PERCENT else ""
+        return (
+            "bad" if self.percent >= 100 else "warn" if self.percent >= NEARLY_FULL_PERCENT else ""
+        )
 
     @property
     def text(self) -> str:
@@ -108,9 +110,9 @@ async def overview(context: PageRequest) -> Response:
     limits = limits_of(account, compute or {}, volumes or {})
     disks = disks_of(cloud["ring"]["devices"]) if cloud else []
     items = [
-        *(todos_of(cloud) if cloud else ()),
+        *(health_items(cloud) if cloud else ()),
         *(
-            Todo("bad", failure.title, failure.reason, failure.link, "View")
+            AttentionItem("bad", failure.title, failure.reason, failure.link, "View")
             for group in failed
             for failure in group or ()
         ),
@@ -134,7 +136,7 @@ async def overview(context: PageRequest) -> Response:
         ),
         ring=ring,
         drawing=ring_chart.ring(ring["places"], small=True) if ring else None,
-        chart=ring_chart.space(ring["space"]["history"], ring["space"]["full_in_s"])
+        chart=ring_chart.capacity_chart(ring["space"]["history"], ring["space"]["full_in_s"])
         if ring
         else None,
     )
@@ -163,9 +165,9 @@ def limits_of(
         if values.get(max_key, -1) >= 0
     ]
     headers = account.headers if account else {}
-    if headers.get(QUOTA, "").isdecimal():
+    if headers.get(QUOTA_HEADER, "").isdecimal():
         stored = int(headers.get("x-account-bytes-used", 0))
-        limits.append(Limit("Buckets", stored, int(headers[QUOTA]), "B"))
+        limits.append(Limit("Buckets", stored, int(headers[QUOTA_HEADER]), "B"))
     return sorted(limits, key=lambda limit: -limit.percent)
 
 
@@ -182,10 +184,10 @@ def disks_of(devices: Sequence[dict[str, Any]]) -> list[Limit]:
     ]
 
 
-def limit_warnings(limits: Sequence[Limit]) -> list[Todo]:
+def limit_warnings(limits: Sequence[Limit]) -> list[AttentionItem]:
     """Return attention items for the limits that are reached or nearly reached."""
     return [
-        Todo(
+        AttentionItem(
             limit.severity,
             f"{limit.name}: {'quota reached' if limit.percent >= 100 else 'quota nearly reached'}",
             f"{limit.text}. Delete unused resources, or request a quota increase.",
@@ -195,20 +197,20 @@ def limit_warnings(limits: Sequence[Limit]) -> list[Todo]:
     ]
 
 
-def todos_of(cloud: dict[str, Any]) -> list[Todo]:
+def health_items(cloud: dict[str, Any]) -> list[AttentionItem]:
     """Return an administrator's attention items for a health report, worst first."""
     ring, ring_url = cloud["ring"], f"{PREFIX}/ring"
     items = []
     if ring["out_of_reach"]:
         text = "Too few of their disks are online. Restore the offline disks first."
-        items.append(Todo("bad", headline(ring), text, ring_url, "View"))
+        items.append(AttentionItem("bad", headline(ring), text, ring_url, "View"))
     outages = find_outages(ring["devices"])
     if ring["missing"] and not outages and not ring["out_of_reach"]:
         text = (
             "Repair restores missing replicas automatically. If the number does not fall, run "
             "`ringstack doctor`."
         )
-        items.append(Todo("warn", headline(ring), text, ring_url, "View"))
+        items.append(AttentionItem("warn", headline(ring), text, ring_url, "View"))
     reported = {REDUNDANCY, *(f"node {outage.name}" for outage in outages if outage.is_node)}
     for node_outage in (outage for outage in outages if outage.is_node):
         disks = f"its {node_outage.disks} disks" if node_outage.disks > 1 else "its disk"
@@ -216,30 +218,40 @@ def todos_of(cloud: dict[str, Any]) -> list[Todo]:
             f"Handoff disks replace {disks} until it is online. {node_outage.missing:,} replicas are "
             "missing."
         )
-        items.append(Todo("bad", f"Node {node_outage.name} is offline", text, f"{PREFIX}/nodes", "View"))
+        items.append(
+            AttentionItem(
+                "bad", f"Node {node_outage.name} is offline", text, f"{PREFIX}/nodes", "View"
+            )
+        )
     offline_disks = {outage.name for outage in outages if not outage.is_node}
     for entry in ring["devices"]:
         state = STATES[entry["state"]]
-        if state.severity and (entry["state"] not in UNAVAILABLE_STATES or entry["name"] in offline_disks):
-            missing_text = f" {entry['missing']:,} replicas are missing." if entry["missing"] else ""
+        if state.severity and (
+            entry["state"] not in UNAVAILABLE_STATES or entry["name"] in offline_disks
+        ):
+            missing_text = (
+                f" {entry['missing']:,} replicas are missing." if entry["missing"] else ""
+            )
             link = (
                 (f"{ring_url}/change", "Replace…")
                 if entry["state"] in UNAVAILABLE_STATES
                 else (ring_url, "View")
             )
             title = f"Disk {entry['name']}: {state.label[0].lower()}{state.label[1:]}"
-            items.append(Todo(state.severity, title, state.advice + missing_text, *link))
+            items.append(AttentionItem(state.severity, title, state.advice + missing_text, *link))
     for entry in cloud["health"]["findings"]:
         is_reported = entry["name"].startswith("device ") or entry["name"] in reported
         if is_reported or (entry["good"] and not entry["note"]):
             continue
         reported.add(entry["name"])
         severity = "warn" if entry["good"] else "bad"
-        items.append(Todo(severity, entry["name"], entry["text"], f"{PREFIX}/nodes", "View"))
+        items.append(
+            AttentionItem(severity, entry["name"], entry["text"], f"{PREFIX}/nodes", "View")
+        )
     if ring["staged"]:
         text = f"{'; '.join(ring['staged'][:3])}. These changes are not applied yet."
         link = f"{ring_url}/change", "Review plan"
-        items.append(Todo("warn", "Ring changes are staged", text, *link))
+        items.append(AttentionItem("warn", "Ring changes are staged", text, *link))
     return sorted(items, key=lambda item: item.severity != "bad")
 
 

@@ -16,20 +16,20 @@ import jinja2
 
 from core.duration import duration
 from core.http.message import Request, Response
-from dashboard.login import projects_of
+from dashboard.login import list_projects
 from dashboard.request_context import PREFIX, PageRequest, encode_form_name
 
 HERE = Path(__file__).parent
-KINDS = {".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8"}
+CONTENT_TYPES = {".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8"}
 ASSETS = {path.name: path.read_bytes() for path in sorted((HERE / "assets").iterdir())}
-STAMP = hashlib.sha256(b"".join(ASSETS.values())).hexdigest()[:12]
-PACKED_BYTES_MIN = 1000
-PACKED_LEVEL = 4  # Takes 0.6 ms for a list of 100 names.
+ASSETS_HASH = hashlib.sha256(b"".join(ASSETS.values())).hexdigest()[:12]
+GZIP_BYTES_MIN = 1000
+GZIP_LEVEL = 4  # Takes 0.6 ms for a list of 100 names.
 # Example command prefix for calls that no CLI supports. The token is piped, because any local user
 # can read command arguments.
 CURL = """openstack token issue -f value -c id | sed 's/^/X-Auth-Token: /' |
   curl -fsS -H @- ${OS_CACERT:+--cacert "$OS_CACERT"} \\\n  """
-FORM = re.compile(r'<form [^>]*method="post"[^>]*>')
+POST_FORM_TAG = re.compile(r'<form [^>]*method="post"[^>]*>')
 UNITS = ("B", "KB", "MB", "GB", "TB", "PB")
 
 
@@ -123,21 +123,25 @@ TEMPLATES.filters |= {
     "duration": duration,
 }
 TEMPLATES.tests |= {"harmless": is_harmless, "reachable": is_reachable}
-TEMPLATES.globals |= {"prefix": PREFIX, "curl": CURL, "assets": f"{PREFIX}/assets/{STAMP}"}
+TEMPLATES.globals |= {"prefix": PREFIX, "curl": CURL, "assets": f"{PREFIX}/assets/{ASSETS_HASH}"}
 
 
-async def show(page_request: PageRequest, template: str, status: int = 200, **context: Any) -> Response:
+async def show(
+    page_request: PageRequest, template: str, status: int = 200, **context: Any
+) -> Response:
     """Render a page for a logged-in user.
 
     The `projects` for the project switcher are fetched unless the caller passes them.
     """
     session = page_request.session
     if "projects" not in context:
-        context["projects"] = await projects_of(page_request, session)
+        context["projects"] = await list_projects(page_request, session)
     return render_anonymous(page_request, template, status, session=session, **context)
 
 
-async def confirm(page_request: PageRequest, title: str, warning: str, button: str, back: str) -> Response:
+async def confirm(
+    page_request: PageRequest, title: str, warning: str, button: str, back: str
+) -> Response:
     """Render a confirmation page that resubmits the form with `sure` added."""
     return await show(
         page_request,
@@ -156,8 +160,10 @@ def render_anonymous(
     """Render a template without requiring a session."""
     text = TEMPLATES.get_template(template).render(visit=page_request, **context)
     if "session" in context:  # Added here so that no form can omit it.
-        hidden_input = f'<input type="hidden" name="shown_in" value="{escape(context["session"].mark)}">'
-        text = FORM.sub(lambda match: match[0] + hidden_input, text)
+        hidden_input = (
+            f'<input type="hidden" name="shown_in" value="{escape(context["session"].mark)}">'
+        )
+        text = POST_FORM_TAG.sub(lambda match: match[0] + hidden_input, text)
     return Response(status, [("Content-Type", "text/html; charset=utf-8")], text.encode())
 
 
@@ -176,8 +182,8 @@ def compress(request: Request, response: Response) -> None:
     body = response.body
     if request.method != "GET" or not is_safe or not accepted or not isinstance(body, bytes):
         return
-    if len(body) >= PACKED_BYTES_MIN:
-        response.body = gzip.compress(body, PACKED_LEVEL, mtime=0)
+    if len(body) >= GZIP_BYTES_MIN:
+        response.body = gzip.compress(body, GZIP_LEVEL, mtime=0)
         response.headers += [("Content-Encoding", "gzip"), ("Vary", "Accept-Encoding")]
 
 
@@ -186,11 +192,11 @@ def asset(name: str, assets_hash: str) -> Response | None:
 
     Return None if the name is unknown or `assets_hash` is not the current asset hash.
     """
-    if name not in ASSETS or assets_hash != STAMP:
+    if name not in ASSETS or assets_hash != ASSETS_HASH:
         return None
     cache_control = "public, max-age=31536000, immutable"
     return Response(
         200,
-        [("Content-Type", KINDS[Path(name).suffix]), ("Cache-Control", cache_control)],
+        [("Content-Type", CONTENT_TYPES[Path(name).suffix]), ("Cache-Control", cache_control)],
         ASSETS[name],
     )

@@ -23,7 +23,7 @@ from dashboard.session import Session
 PREFIX = "/console"
 DIGITS_MAX = 18  # Limit on numeric input, because Python rejects very long integer strings.
 FORM_BYTES_MAX = 512 * 1024  # Enough for 100 names of maximum length.
-REASONS = (
+ERROR_MESSAGE_KEYS = (
     "message",
     "faultstring",
     "description",
@@ -77,7 +77,7 @@ class PageRequest:
     def __init__(
         self, console: ConsoleContext, request: Request, path_variables: Mapping[str, str]
     ) -> None:
-        self.site = console
+        self.console = console
         self.request = request
         self.path_params = path_variables  # Variables of the route's path.
         self.query = {name: values[0] for name, values in parse_qs(request.query).items()}
@@ -114,12 +114,12 @@ class PageRequest:
     @property
     def object_site(self) -> str:
         """The object store's address for this browser, as SCHEME://HOST[:PORT]."""
-        if self.site.object_url:
-            return self.site.object_url
+        if self.console.object_url:
+            return self.console.object_url
         scheme, _, host = self.request.site.partition("://")
         name, colon, port = host.rpartition(":")
         name = name if colon and port.isdecimal() else host
-        return f"{scheme}://{name}:{self.site.object_port}"
+        return f"{scheme}://{name}:{self.console.object_port}"
 
     # -- API calls with the user's token ----------------------------------------------------------
 
@@ -142,7 +142,10 @@ class PageRequest:
         if self._session is not None:
             request_headers.setdefault("x-auth-token", self._session.token)
         request = Request(
-            method, path, query, {n.lower().encode(): v.encode() for n, v in request_headers.items()}
+            method,
+            path,
+            query,
+            {n.lower().encode(): v.encode() for n, v in request_headers.items()},
         )
         request.peer, request.scheme = self.request.peer, self.request.scheme
         # URLs in API responses must use the host that the browser used.
@@ -155,7 +158,7 @@ class PageRequest:
             if data:
                 request.body.feed(data)
             request.body.finish()
-        response = await self.site.apis(request)
+        response = await self.console.apis(request)
         text = await read_response_body(response)
         response_headers = {name.lower(): value for name, value in response.headers}
         return Reply(response.status, response_headers, msgspec.json.decode(text) if text else None)
@@ -182,17 +185,17 @@ class PageRequest:
             "Accept": "application/json",
             **(headers or {}),
         }
-        response = await self.site.objects.call(method, path, body, headers=request_headers)
+        response = await self.console.objects.call(method, path, body, headers=request_headers)
         reply = Reply(response.status, response.headers, response.json())
         return raise_for_status("The object store", reply, response.body.decode("utf-8", "replace"))
 
 
-def reason_of(body: Any) -> str:
+def error_message_of(body: Any) -> str:
     """Return the error message in a response body's top two levels, or ""."""
     if not isinstance(body, dict):
         return ""
     containers = (body, *(value for value in body.values() if isinstance(value, dict)))
-    candidates = (container.get(name) for container in containers for name in REASONS)
+    candidates = (container.get(name) for container in containers for name in ERROR_MESSAGE_KEYS)
     return next(
         (candidate for candidate in candidates if isinstance(candidate, str) and candidate), ""
     )
@@ -212,7 +215,7 @@ def raise_for_status(service: str, reply: Reply, text: str = "") -> Reply:
         raise Refused("LogIn", "Your session has ended.")
     kinds: dict[int, type[RingstackError]] = {404: NotFound}
     kind = kinds.get(reply.status, Unavailable if reply.status >= 500 else Refused)
-    reason = reason_of(reply.body) or text.strip()[:500] or "no reason given"
+    reason = error_message_of(reply.body) or text.strip()[:500] or "no reason given"
     raise with_request_id(
         kind(str(reply.status), f"{service} returned {reply.status}: {reason}"), reply.headers
     )

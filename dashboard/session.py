@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from dashboard.services import missing_for_page
 
-WRITERS = frozenset({"admin", "manager", "member", "swiftoperator"})
+WRITER_ROLES = frozenset({"admin", "manager", "member", "swiftoperator"})
 
 
 class Session(NamedTuple):
@@ -40,7 +40,7 @@ class Session(NamedTuple):
     @property
     def writes(self) -> bool:
         """True if bucket write controls should be shown. The object store enforces access."""
-        return not WRITERS.isdisjoint(self.roles)
+        return not WRITER_ROLES.isdisjoint(self.roles)
 
     @property
     def is_admin(self) -> bool:

@@ -31,23 +31,23 @@ def can_see_all_projects(context: RequestContext) -> bool:
 
 async def find_visible_image(context: RequestContext, db: Connection) -> VisibleImage:
     """Return the image named in the path, or raise Fault 404 if it is not visible."""
-    context.absence_is_open = True
+    context.not_found_is_public = True
     image_id = context.variables["image_id"]
     return await images.find(
         db, context.identity, image_id, everything=can_see_all_projects(context)
     )
 
 
-def allow(context: RequestContext, image: VisibleImage, rule: str | None = None) -> None:
+def authorize(context: RequestContext, image: VisibleImage, rule: str | None = None) -> None:
     """Enforce a policy rule on an image; the default is the route's rule.
 
     Raises:
         Fault: 403 if the rule fails, or 404 if the caller may not see the image.
     """
-    target = sight.target(image.row, context.identity, member=image.member)
+    target = sight.policy_target(image.row, context.identity, member=image.member)
     name = rule or context.rule
     if not context.is_allowed(name, target):
-        context.absence_is_open = True
+        context.not_found_is_public = True
         if name == "get_image" or not context.is_allowed("get_image", target):
             raise images.image_not_found(image.row["id"])
         raise forbidden(f"You are not authorized to complete {name} action.")
@@ -56,15 +56,17 @@ def allow(context: RequestContext, image: VisibleImage, rule: str | None = None)
 
 def is_allowed(context: RequestContext, image: VisibleImage, rule: str) -> bool:
     """Return True if the caller passes a policy rule on an image."""
-    return context.is_allowed(rule, sight.target(image.row, context.identity, member=image.member))
+    return context.is_allowed(
+        rule, sight.policy_target(image.row, context.identity, member=image.member)
+    )
 
 
-async def open_image(
+async def get_authorized_image(
     context: RequestContext, db: Connection, rule: str | None = None
 ) -> VisibleImage:
     """Return the image in the path after enforcing a rule; raise Fault 403 or 404."""
     image = await find_visible_image(context, db)
-    allow(context, image, rule)
+    authorize(context, image, rule)
     return image
 
 
@@ -84,7 +86,7 @@ def check_property_access(service: Service, context: RequestContext, verb: str, 
 def check_visibility(context: RequestContext, row: Row, visibility: Any, *, member: bool) -> None:
     """Raise Fault 403 if policy forbids setting public or community visibility."""
     rule = {"public": "publicize_image", "community": "communitize_image"}.get(visibility)
-    target = sight.target({**row, "visibility": visibility}, context.identity, member=member)
+    target = sight.policy_target({**row, "visibility": visibility}, context.identity, member=member)
     if rule is not None and not context.is_allowed(rule, target):
         raise forbidden(f"You are not authorized to complete {rule} action.")
 

@@ -30,7 +30,7 @@ from imaged.api.members import Members, Tags
 from imaged.api.metadefs import Namespaces
 from imaged.api.schemas import Schemas
 from imaged.api.tasks import Tasks
-from imaged.content import Contents
+from imaged.content import ImageStore
 from imaged.migrations import SCHEMA
 from imaged.rules import RULES
 from imaged.service import Service as Library
@@ -42,7 +42,7 @@ ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v2/"})
 HTML = ("Content-Type", "text/html; charset=UTF-8")
 
 
-async def open_library(
+async def open_service(
     env: Env,
     database: Database,
     volumes: Volumes,
@@ -68,15 +68,15 @@ async def open_library(
     )
 
 
-class Service(NamedTuple):
+class Components(NamedTuple):
     """The API application, its background worker and their shared state.
 
-    Run the worker with `worker.run_for_ever`.
+    Run the worker with `worker.run_forever`.
     """
 
     app: App
     worker: Worker[Library]
-    library: Library
+    service: Library
 
 
 class ImageApp(App):
@@ -119,7 +119,7 @@ def error_response(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
 
 
-def create_service(service: Library, authenticate: Authenticate, address: str) -> Service:
+def create_service(service: Library, authenticate: Authenticate, address: str) -> Components:
     """Build the API application and its worker.
 
     `address` (`http://host:port`) is the base URL for requests that do not name a host.
@@ -129,7 +129,7 @@ def create_service(service: Library, authenticate: Authenticate, address: str) -
         Info(service),
         Schemas(),
         Images(service),
-        Data(service, Contents(service), uploader),
+        Data(service, ImageStore(service), uploader),
         Imports(service),
         Members(service),
         Tags(service),
@@ -149,4 +149,4 @@ def create_service(service: Library, authenticate: Authenticate, address: str) -
         address=address,
         dialect=ApiConventions(error_response, cross_origin=True),
     )
-    return Service(app, worker, service)
+    return Components(app, worker, service)

@@ -102,7 +102,7 @@ def check_value(name: str, value: Any) -> None:
     WRITABLE.get(name, _PROPERTY)(value, name)
 
 
-def split(body: dict[str, Any]) -> tuple[dict[str, Any], dict[str, str]]:
+def split_attributes(body: dict[str, Any]) -> tuple[dict[str, Any], dict[str, str]]:
     """Validate a create request and split it into base attributes and properties."""
     for name, value in body.items():
         check_name(name, creating=True)
@@ -110,10 +110,10 @@ def split(body: dict[str, Any]) -> tuple[dict[str, Any], dict[str, str]]:
     base = {name: value for name, value in body.items() if name in WRITABLE}
     properties = {name: value for name, value in body.items() if name not in WRITABLE}
     if "tags" in base:
-        base["tags"] = unique(base["tags"])
+        base["tags"] = unique_tags(base["tags"])
     return base, properties
 
 
-def unique(tags: list[str]) -> list[str]:
+def unique_tags(tags: list[str]) -> list[str]:
     """Return the tags deduplicated and sorted."""
     return sorted(set(tags))

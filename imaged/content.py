@@ -25,7 +25,7 @@ from core.errors import NotFound, Refused
 from imaged.service import Service
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE, Disk, Extent
 
-PIECE_BYTES = 4 << 20
+CHUNK_BYTES = 4 << 20
 READ_BYTES = 1 << 20
 ZEROS = bytes(64 << 10)
 HOLE_BYTES = 64 << 20  # Zero bytes hashed per step.
@@ -34,7 +34,7 @@ HASH_ALGORITHM = "sha512"
 SCHEME = "ringstack://"
 
 
-class Stored(NamedTuple):
+class DataDigest(NamedTuple):
     """Size in bytes, MD5 and SHA-512 of stored data. The digests are hexadecimal."""
 
     size: int
@@ -42,7 +42,7 @@ class Stored(NamedTuple):
     hash_value: str
 
 
-class Digests:
+class Hasher:
     """Running MD5 (the API's checksum) and SHA-512 of a stream."""
 
     def __init__(self) -> None:
@@ -63,17 +63,17 @@ class Digests:
             self.add(zeros[:count])
             count -= min(count, READ_BYTES)
 
-    def stored(self) -> Stored:
+    def result(self) -> DataDigest:
         """Return the size and digests so far."""
-        return Stored(self.size, self._checksum.hexdigest(), self._hash.hexdigest())
+        return DataDigest(self.size, self._checksum.hexdigest(), self._hash.hexdigest())
 
 
-def raw_volume(volume_id: str) -> str:
+def raw_volume_id(volume_id: str) -> str:
     """Return the ID of the volume that holds a volume's raw conversion."""
     return f"{volume_id}-raw"
 
 
-def location(volume_id: str, snapshot_id: str) -> str:
+def location_url(volume_id: str, snapshot_id: str) -> str:
     """Return the location URL that services use for a frozen volume."""
     return f"{SCHEME}{volume_id}/{snapshot_id}"
 
@@ -102,7 +102,7 @@ def data_runs(piece: bytes) -> list[tuple[int, int]]:
     return runs
 
 
-async def rechunk(chunks: AsyncIterator[bytes], size: int = PIECE_BYTES) -> AsyncIterator[bytes]:
+async def rechunk(chunks: AsyncIterator[bytes], size: int = CHUNK_BYTES) -> AsyncIterator[bytes]:
     """Regroup a stream into pieces of `size` bytes; the last may be shorter."""
     parts: list[bytes] = []
     buffered_bytes = 0
@@ -118,7 +118,7 @@ async def rechunk(chunks: AsyncIterator[bytes], size: int = PIECE_BYTES) -> Asyn
         yield b"".join(parts)
 
 
-class Contents:
+class ImageStore:
     """Access to the volumes that hold image data."""
 
     def __init__(self, service: Service) -> None:
@@ -127,7 +127,7 @@ class Contents:
 
     async def store(
         self, volume_id: str, chunks: AsyncIterator[bytes], *, size_hint: int, size_max: int
-    ) -> Stored:
+    ) -> DataDigest:
         """Write a stream to a new volume and make it durable.
 
         Errors from the stream or the volume propagate.
@@ -140,12 +140,14 @@ class Contents:
         await self._volumes.create(volume_id, round_up_to_block(size_hint))
         disk = await self._volumes.attach(volume_id, self._service.owner)
         try:
-            return await self._fill(disk, chunks, size_max)
+            return await self._write_stream(disk, chunks, size_max)
         finally:
             await disk.close()
 
-    async def _fill(self, disk: Disk, chunks: AsyncIterator[bytes], size_max: int) -> Stored:
-        hasher = Digests()
+    async def _write_stream(
+        self, disk: Disk, chunks: AsyncIterator[bytes], size_max: int
+    ) -> DataDigest:
+        hasher = Hasher()
         async for piece in rechunk(chunks):
             offset = hasher.size
             if offset + len(piece) > size_max:
@@ -162,13 +164,13 @@ class Contents:
             finally:
                 await digesting
         await disk.flush()
-        return hasher.stored()
+        return hasher.result()
 
     async def freeze(self, volume_id: str, *, raw: bool = False) -> None:
         """Make a volume, or its raw conversion, immutable by taking its snapshot."""
-        await self._volumes.snapshot(raw_volume(volume_id) if raw else volume_id, volume_id)
+        await self._volumes.snapshot(raw_volume_id(volume_id) if raw else volume_id, volume_id)
 
-    async def adopt(self, volume_id: str, source_id: str, snapshot_id: str) -> int:
+    async def clone_snapshot(self, volume_id: str, source_id: str, snapshot_id: str) -> int:
         """Clone a block storage snapshot into a frozen volume and return its byte size.
 
         Raises:
@@ -200,21 +202,21 @@ class Contents:
         finally:
             await disk.close()
 
-    async def digest(self, volume_id: str, size: int) -> Stored:
+    async def digest(self, volume_id: str, size: int) -> DataDigest:
         """Compute a frozen volume's digests at idle CPU priority, without reading holes."""
-        hasher = Digests()
+        hasher = Hasher()
         disk = await self.view(volume_id, frozen=True)
         try:
             while hasher.size < size:
                 for extent in await disk.extents(
                     hasher.size, min(WINDOW_BYTES, disk.size - hasher.size)
                 ):
-                    await self._digest(hasher, disk, extent, size)
+                    await self._hash_extent(hasher, disk, extent, size)
         finally:
             await disk.close()
-        return hasher.stored()
+        return hasher.result()
 
-    async def _digest(self, hasher: Digests, disk: Disk, extent: Extent, size: int) -> None:
+    async def _hash_extent(self, hasher: Hasher, disk: Disk, extent: Extent, size: int) -> None:
         """Hash one extent, whose last block may extend beyond `size`."""
         offload = self._service.env.offload
         end = min(extent.offset + extent.length, size)
@@ -233,10 +235,10 @@ class Contents:
         "".
         """
         if volume_id:
-            await self.drop(raw_volume(volume_id), volume_id)
-            await self.drop(volume_id, volume_id)
+            await self.delete_volume(raw_volume_id(volume_id), volume_id)
+            await self.delete_volume(volume_id, volume_id)
 
-    async def drop(self, volume_id: str, snapshot_id: str) -> None:
+    async def delete_volume(self, volume_id: str, snapshot_id: str) -> None:
         """Delete one volume and its snapshot, if they exist."""
         with suppress(NotFound):
             await self._volumes.drop_snapshot(volume_id, snapshot_id)

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from core.api.context import RequestContext
-from core.api.fault import refusals
+from core.api.fault import faults_as_errors
 from core.auth.service_token import PROJECT_ID, USER_ID, on_behalf
 from core.errors import Conflict, Refused
 from core.sql import rows
@@ -24,10 +24,10 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged import access, limits, locations, quota, states
 from imaged.attributes import UUID
-from imaged.content import Digests
+from imaged.content import Hasher
 from imaged.db import images, registry
 from imaged.db.images import VisibleImage
-from imaged.ingest.upload import columns
+from imaged.ingest.upload import digest_columns
 from imaged.locations import Location
 from imaged.patch import Change
 from imaged.service import Service
@@ -65,10 +65,10 @@ class ImageAPI:
             NotFound: No visible image matches.
             Conflict: Several images have the name.
         """
-        image_context = context.under(self._service.policy, "get_image")
-        with refusals():
+        image_context = context.with_policy(self._service.policy, "get_image")
+        with faults_as_errors():
             visible_image = await self._find(db, image_context, image)
-            access.allow(image_context, visible_image)
+            access.authorize(image_context, visible_image)
         return self._to_image(image_context, visible_image.row)
 
     async def _find(self, db: Connection, context: RequestContext, image: str) -> VisibleImage:
@@ -113,8 +113,8 @@ class ImageAPI:
             Refused: The request is not allowed, for example with code "OverQuota".
             Conflict: The image ID is already in use.
         """
-        image_context = context.under(self._service.policy, "add_image")
-        with refusals():
+        image_context = context.with_policy(self._service.policy, "add_image")
+        with faults_as_errors():
             row = await registry.create(db, self._service, image_context, attributes)
             if size_gb:
                 await limits.check(db, image_context, row["owner"], {quota.SIZE: size_gb * 1024})
@@ -129,10 +129,10 @@ class ImageAPI:
             NotFound: The image does not exist.
             Conflict: The image is not queued.
         """
-        with refusals():
+        with faults_as_errors():
             row = await self._row(db, image_id)
             owner_identity = on_behalf(row["owner"] or PROJECT_ID, USER_ID)
-            await locations.begin(db, self._service, row, location, identity=owner_identity)
+            await locations.start_clone(db, self._service, row, location, identity=owner_identity)
 
     async def fill_empty(self, db: Connection, image_id: str) -> None:
         """Activate a queued image that has no data and is defined by its properties.
@@ -141,14 +141,16 @@ class ImageAPI:
             NotFound: The image does not exist.
             Conflict: The image is not queued or is being imported.
         """
-        with refusals():
+        with faults_as_errors():
             row = await self._row(db, image_id)
             if row["status"] != states.QUEUED or row["task_id"]:
                 raise Conflict(
                     "NotQueued", f"Image {image_id} already has data, or an upload is in progress."
                 )
-            content_columns = columns(Digests().stored())
-            await images.move(db, row, states.ACTIVE, self._service.now_us(), **content_columns)
+            content_columns = digest_columns(Hasher().result())
+            await images.transition(
+                db, row, states.ACTIVE, self._service.now_us(), **content_columns
+            )
 
     async def _row(self, db: Connection, image_id: str) -> Row:
         row = await images.get(db, image_id)
@@ -160,12 +162,12 @@ class ImageAPI:
         self, db: Connection, context: RequestContext, image_id: str, properties: Mapping[str, str]
     ) -> None:
         """Set properties of an image, or raise NotFound or Refused."""
-        image_context = context.under(self._service.policy, "modify_image")
+        image_context = context.with_policy(self._service.policy, "modify_image")
         changes = [Change("add", name, value) for name, value in properties.items()]
-        with refusals():
+        with faults_as_errors():
             visible_image = await self._find(db, image_context, image_id)
-            access.allow(image_context, visible_image)
-            await registry.change(db, self._service, image_context, visible_image, changes)
+            access.authorize(image_context, visible_image)
+            await registry.update(db, self._service, image_context, visible_image, changes)
 
     async def delete(self, db: Connection, image_id: str) -> None:
         """Delete a service-created image that failed or is no longer needed.
@@ -174,7 +176,7 @@ class ImageAPI:
         """
         row = await images.get(db, image_id)
         if row is not None and not (row["protected"] and row["status"] in states.READABLE):
-            with refusals():
+            with faults_as_errors():
                 await registry.delete(db, self._service, row)
 
     async def delete_if_incomplete(self, db: Connection, image_id: str) -> None:
@@ -198,7 +200,7 @@ class ImageAPI:
             Refused: The image has no boot form.
             Unavailable: The boot form is temporarily unavailable.
         """
-        with refusals():
+        with faults_as_errors():
             async with self._service.database.read() as db:
                 row = await rows.by_id(db, images.TABLE, image_id)
             if row is None:

@@ -23,7 +23,7 @@ DEADLINE_S = 7 * 86_400  # A slow client or a large image may take days.
 
 # Job kinds. An upload request holds the lease of its `image.intake` job. If the lease expires, a
 # worker acquires the job and rolls the upload back.
-INTAKE, IMPORT, ADOPT, CONVERT, HASH, REMOVE, DISCARD = (
+UPLOAD, IMPORT, CLONE, CONVERT, HASH, REMOVE, DISCARD = (
     "image.intake",
     "image.import",
     "image.adopt",
@@ -33,19 +33,19 @@ INTAKE, IMPORT, ADOPT, CONVERT, HASH, REMOVE, DISCARD = (
     "volume.discard",
 )
 # These take minutes and would otherwise block the project's other images.
-SLOW = (CONVERT, HASH)
+SLOW_KINDS = (CONVERT, HASH)
 JOBS = JobQueue(job_tables.job, slow=[IMPORT])
-DATA_JOBS = (INTAKE, IMPORT, ADOPT, CONVERT, HASH)
+DATA_JOBS = (UPLOAD, IMPORT, CLONE, CONVERT, HASH)
 
 
-def job(
+def create_job(
     service: Service, kind: str, subject_id: str, project_id: str | None, **parameters: Any
 ) -> Job:
     """Build a job for an image on behalf of its project.
 
     Each slow job kind gets its own share of worker slots, as if it were a project.
     """
-    requester = Requester(kind if kind in SLOW else project_id or "", "")
+    requester = Requester(kind if kind in SLOW_KINDS else project_id or "", "")
     now_us = service.now_us()
     return Job(
         service.new_id(), kind, subject_id, requester, now_us, DEADLINE_S, parameters=parameters
@@ -59,10 +59,10 @@ async def add(db: Connection, service: Service, new_job: Job) -> None:
     after_commit(db, "image", service.wake)
 
 
-async def discard(db: Connection, service: Service, volume_id: str) -> None:
+async def queue_discard(db: Connection, service: Service, volume_id: str) -> None:
     """Queue the deletion of a volume that no image refers to. Do nothing for ""."""
     if volume_id:
-        await add(db, service, job(service, DISCARD, volume_id, None))
+        await add(db, service, create_job(service, DISCARD, volume_id, None))
 
 
 @contextlib.asynccontextmanager
@@ -73,7 +73,7 @@ async def discard_on_abort(service: Service, volume_id: str) -> AsyncIterator[No
         await attempt.confirm()  # From here on, deleting the image also finds the volume.
     # The worker cancels jobs that are no longer needed.
     except (AttemptLost, asyncio.CancelledError):
-        with attempt.none():
+        with attempt.unfenced():
             async with service.database.write() as db:
-                await discard(db, service, volume_id)
+                await queue_discard(db, service, volume_id)
         raise

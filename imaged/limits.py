@@ -18,13 +18,13 @@ from core.sql.rows import Row
 from imaged import quota
 from imaged.db import images
 
-TYPE = "image"
+SERVICE_TYPE = "image"
 IMAGES_PER_PROJECT_MAX = 10_000
 
 
 async def get_project_limits(db: Connection, project_id: str) -> dict[str, int]:
     """Return a project's limits for `quota.RESOURCES`, if set. -1 means unlimited."""
-    all_limits = await limits.get_project_limits(db, TYPE, project_id)
+    all_limits = await limits.get_project_limits(db, SERVICE_TYPE, project_id)
     return {name: all_limits[name] for name in quota.RESOURCES if name in all_limits}
 
 

@@ -22,12 +22,14 @@ SORT_KEYS: Mapping[str, str] = {
 } | {"created_at": "created_us", "updated_at": "updated_us"}
 MEMBER_STATUSES = ("pending", "accepted", "rejected", "all")
 # Query parameters that are not equality filters.
-PAGING = frozenset({"limit", "marker", "sort", "sort_key", "sort_dir", "member_status", "tag"})
-LISTS = frozenset({"id", "name", "status", "container_format", "disk_format"})
-NUMBERS = frozenset({"min_ram", "min_disk", "size", "virtual_size"})
-PLAIN = frozenset({"owner", "checksum", "os_hash_algo", "os_hash_value"})
-FLAGS = frozenset({"protected", "os_hidden"})
-TIMES = {"created_at": "created_us", "updated_at": "updated_us"}
+NON_FILTER_PARAMS = frozenset(
+    {"limit", "marker", "sort", "sort_key", "sort_dir", "member_status", "tag"}
+)
+IN_FILTERS = frozenset({"id", "name", "status", "container_format", "disk_format"})
+NUMBER_FILTERS = frozenset({"min_ram", "min_disk", "size", "virtual_size"})
+STRING_FILTERS = frozenset({"owner", "checksum", "os_hash_algo", "os_hash_value"})
+BOOLEAN_FILTERS = frozenset({"protected", "os_hidden"})
+TIME_FILTERS = {"created_at": "created_us", "updated_at": "updated_us"}
 COMPARATORS: Mapping[str, Callable[[int, int], bool]] = {
     "gt": lambda value, other: value > other,
     "gte": lambda value, other: value >= other,
@@ -51,7 +53,7 @@ class Order(NamedTuple):
 class ListQuery(NamedTuple):
     """Parsed list request. `visibility` is None, an API visibility value or `all`."""
 
-    tests: tuple[Predicate, ...]
+    predicates: tuple[Predicate, ...]
     order: tuple[Order, ...]
     limit: int
     marker: str | None
@@ -89,7 +91,9 @@ def parse_list_query(query: Query) -> ListQuery:
 
 def _filters(query: Query) -> dict[str, str]:
     return {
-        name: value for name, value in query.fields if name not in PAGING and name != "visibility"
+        name: value
+        for name, value in query.fields
+        if name not in NON_FILTER_PARAMS and name != "visibility"
     }
 
 
@@ -139,27 +143,27 @@ def order_of(query: Query, keys: Mapping[str, str]) -> tuple[Order, ...]:
 
 
 def _predicate(name: str, value: str) -> Predicate:
-    if name in FLAGS:
-        return _flag(name, value)
-    if name in NUMBERS:
-        number = _number(name, value)
+    if name in BOOLEAN_FILTERS:
+        return _boolean_predicate(name, value)
+    if name in NUMBER_FILTERS:
+        number = _parse_number(name, value)
         return lambda row: row[name] == number
     if name in {"size_min", "size_max"}:
-        bound = _number(name, value)
+        bound = _parse_number(name, value)
         if name == "size_min":
             return lambda row: row["size"] is not None and row["size"] >= bound
         return lambda row: row["size"] is not None and row["size"] <= bound
-    if name in TIMES:
-        return _time_predicate(TIMES[name], value)
-    if name in LISTS and value.startswith("in:"):
+    if name in TIME_FILTERS:
+        return _time_predicate(TIME_FILTERS[name], value)
+    if name in IN_FILTERS and value.startswith("in:"):
         options = _parse_value_list(value[3:])
         return lambda row: row[name] in options
-    if name in LISTS or name in PLAIN:
+    if name in IN_FILTERS or name in STRING_FILTERS:
         return lambda row: row[name] == value
     return lambda row: row["properties"].get(name) == value
 
 
-def _flag(name: str, value: str) -> Predicate:
+def _boolean_predicate(name: str, value: str) -> Predicate:
     if value.lower() not in {"true", "false"}:
         raise bad_request(
             f"Invalid value '{value[:80]}' for '{name}' filter. Valid values are 'true' or 'false'."
@@ -168,7 +172,7 @@ def _flag(name: str, value: str) -> Predicate:
     return lambda row: row[name] == flag
 
 
-def _number(name: str, value: str) -> int:
+def _parse_number(name: str, value: str) -> int:
     if not value.isascii() or not value.isdigit() or len(value) > 18:
         raise bad_request(f"Unable to filter on a range with a non-numeric value: {name}.")
     return int(value)
@@ -214,7 +218,7 @@ def is_listed(
         visibility_matches = bool(row["visibility"] == request.visibility)
     else:
         visibility_matches = is_owner or row["visibility"] != "community"
-    return visibility_matches and all(predicate(row) for predicate in request.tests)
+    return visibility_matches and all(predicate(row) for predicate in request.predicates)
 
 
 class Page(NamedTuple):
@@ -224,13 +228,15 @@ class Page(NamedTuple):
     next: str | None
 
 
-def page(
+def paginate(
     candidates: Iterable[Row], order: tuple[Order, ...], *, limit: int, marker: str | None
 ) -> Page:
     """Sort rows and return the page after `marker`; raise Fault 400 if it is unknown."""
     rows = list(candidates)
     last_descending = order[-1].descending
-    for column, descending in reversed((*order, Order("created_us", last_descending), Order("id", last_descending))):
+    for column, descending in reversed(
+        (*order, Order("created_us", last_descending), Order("id", last_descending))
+    ):
         rows.sort(
             key=lambda row, column=column: (row[column] is not None, row[column]),  # type: ignore[misc]
             reverse=descending,

@@ -26,11 +26,11 @@ from core.sql.callbacks import Event
 from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged import job_queue, limits, quota, states
-from imaged.content import HASH_ALGORITHM, SCHEME, Contents, location, raw_volume
+from imaged.content import HASH_ALGORITHM, SCHEME, ImageStore, location_url, raw_volume_id
 from imaged.db import images, tasks
-from imaged.formats.detect import CONVERTED, bootable
-from imaged.ingest.conversion import INSTALL, is_installed
-from imaged.ingest.upload import EMPTY
+from imaged.formats.detect import CONVERTIBLE_FORMATS, boot_source_format
+from imaged.ingest.conversion import INSTALL_HINT, is_installed
+from imaged.ingest.upload import NO_DATA_COLUMNS
 from imaged.service import STORE, Service
 
 log = logging.getLogger("ringstack.imaged")
@@ -38,7 +38,7 @@ log = logging.getLogger("ringstack.imaged")
 LOCAL_URL = re.compile(re.escape(SCHEME) + r"([A-Za-z0-9_-]{1,64})/([A-Za-z0-9_-]{1,64})")
 POLL_EVERY_S = 0.2
 # An accepted request for a volume from an image succeeds even if the image is deleted meanwhile
-# (`registry.check_unread`).
+# (`registry.check_not_in_use`).
 READABLE_STATUSES = frozenset({states.ACTIVE, states.DELETED})
 
 
@@ -51,7 +51,7 @@ class Location(msgspec.Struct, frozen=True):
     @property
     def url(self) -> str:
         """The location as a `ringstack://` URL."""
-        return location(self.volume_id, self.snapshot_id)
+        return location_url(self.volume_id, self.snapshot_id)
 
 
 def parse_location(url: str) -> Location | None:
@@ -60,7 +60,7 @@ def parse_location(url: str) -> Location | None:
     return None if match is None else Location(match[1], match[2])
 
 
-async def begin(
+async def start_clone(
     db: Connection,
     service: Service,
     row: Row,
@@ -94,21 +94,23 @@ async def begin(
         request_id=request_id,
     )
     await rows.insert(db, tasks.TABLE, {**task, "image_id": row["id"]})
-    await images.move(db, row, states.IMPORTING, now_us, task_id=task["id"])
+    await images.transition(db, row, states.IMPORTING, now_us, task_id=task["id"])
     parameters = {"task_id": task["id"], "url": source.url, "waits": validation is not None}
     await job_queue.add(
-        db, service, job_queue.job(service, job_queue.ADOPT, row["id"], row["owner"], **parameters)
+        db,
+        service,
+        job_queue.create_job(service, job_queue.CLONE, row["id"], row["owner"], **parameters),
     )
 
 
-async def adopt(service: Service, job: Row) -> Finish:
+async def clone_location(service: Service, job: Row) -> Finish:
     """Job handler that clones the source snapshot into a new volume for this attempt.
 
     Raises:
         Refused: The snapshot cannot be used.
         Unavailable: Storage is temporarily unavailable.
     """
-    params, image_store = job["parameters"], Contents(service)
+    params, image_store = job["parameters"], ImageStore(service)
     source = parse_location(params["url"])
     assert source is not None, "it was checked when the job was written"
     async with service.database.write() as db:
@@ -116,11 +118,11 @@ async def adopt(service: Service, job: Row) -> Finish:
         if row is None:
             raise images.image_not_found(job["subject_id"])
         # Delete the volume of an earlier attempt, if any.
-        await job_queue.discard(db, service, row["volume_id"])
+        await job_queue.queue_discard(db, service, row["volume_id"])
         volume_id = service.new_volume_id()
         await rows.update(db, images.TABLE, row["id"], {"volume_id": volume_id})
     async with job_queue.discard_on_abort(service, volume_id):
-        size = await image_store.adopt(volume_id, source.volume_id, source.snapshot_id)
+        size = await image_store.clone_snapshot(volume_id, source.volume_id, source.snapshot_id)
 
     async def finish(db: Connection) -> None:
         current = await images.get(db, row["id"])
@@ -129,39 +131,39 @@ async def adopt(service: Service, job: Row) -> Finish:
         try:  # The size starts to count now, and other images may have used up the quota.
             await limits.check_quota(db, current["owner"], {quota.SIZE: quota.mib(size)})
         except Fault as fault:
-            await on_adopt_failure(service, db, job, fault.message)
+            await on_clone_failure(service, db, job, fault.message)
             return
         status = states.IMPORTING if params["waits"] else states.ACTIVE
         content_columns = {"size": size, "virtual_size": size, "os_hash_algo": HASH_ALGORITHM}
-        await images.change(
+        await images.update(
             db, current, service.now_us(), status=status, task_id=None, **content_columns
         )
         await rows.update(db, tasks.TABLE, params["task_id"], {"status": states.PROCESSING})
         await job_queue.add(
-            db, service, job_queue.job(service, job_queue.HASH, row["id"], row["owner"])
+            db, service, job_queue.create_job(service, job_queue.HASH, row["id"], row["owner"])
         )
         await service.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
 
     return finish
 
 
-async def on_adopt_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
+async def on_clone_failure(service: Service, db: Connection, job: Row, reason: str) -> None:
     """Mark the image as killed and record the reason in its task."""
     log.warning("could not populate image %s: %s", job["subject_id"], reason)
     now_us = service.now_us()
     await tasks.finish(db, job["parameters"]["task_id"], now_us, message=reason)
     row = await images.get(db, job["subject_id"])
     if row is not None:
-        await job_queue.discard(db, service, row["volume_id"])
-        await images.change(db, row, now_us, status=states.KILLED, task_id=None, **EMPTY)
+        await job_queue.queue_discard(db, service, row["volume_id"])
+        await images.update(db, row, now_us, status=states.KILLED, task_id=None, **NO_DATA_COLUMNS)
         await service.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
 
 
 async def request_boot_form(db: Connection, service: Service, row: Row) -> None:
     """Queue the conversion of an active image to its boot form."""
-    await rows.update(db, images.TABLE, row["id"], {"boot_form": states.WANTED})
+    await rows.update(db, images.TABLE, row["id"], {"boot_form": states.REQUESTED})
     await job_queue.add(
-        db, service, job_queue.job(service, job_queue.CONVERT, row["id"], row["owner"])
+        db, service, job_queue.create_job(service, job_queue.CONVERT, row["id"], row["owner"])
     )
 
 
@@ -175,9 +177,9 @@ async def wait_for_boot_form(service: Service, row: Row) -> Row:
     """
     if row["status"] not in READABLE_STATUSES:
         return row
-    pending = boot_form_state(row, again=True) == states.WANTED
+    pending = boot_form_state(row, again=True) == states.REQUESTED
     while pending:
-        if row["boot_form"] != states.WANTED:
+        if row["boot_form"] != states.REQUESTED:
             async with service.database.write() as db:
                 await request_boot_form(db, service, row)
         await asyncio.sleep(POLL_EVERY_S)
@@ -185,7 +187,7 @@ async def wait_for_boot_form(service: Service, row: Row) -> Row:
             current = await rows.by_id(db, images.TABLE, row["id"])
         if current is None:
             raise images.image_not_found(row["id"])
-        row, pending = current, boot_form_state(current) == states.WANTED
+        row, pending = current, boot_form_state(current) == states.REQUESTED
     if boot_form_state(row) == states.IMPOSSIBLE:
         raise conflict(_no_boot_form_reason(row))
     return row
@@ -196,7 +198,7 @@ def boot_form_state(row: Row, *, again: bool = False) -> str:
 
     With `again`, a failed conversion counts as WANTED so that it is retried.
     """
-    source_format = bootable(row["disk_format"], row["container_format"])
+    source_format = boot_source_format(row["disk_format"], row["container_format"])
     if source_format is None:
         return states.IMPOSSIBLE
     if source_format == "raw":
@@ -204,12 +206,15 @@ def boot_form_state(row: Row, *, again: bool = False) -> str:
     is_final = row["boot_form"] == states.READY or (
         row["boot_form"] == states.IMPOSSIBLE and not again
     )
-    return str(row["boot_form"]) if is_final else states.WANTED
+    return str(row["boot_form"]) if is_final else states.REQUESTED
 
 
 def _no_boot_form_reason(row: Row) -> str:
-    if bootable(row["disk_format"], row["container_format"]) in CONVERTED and not is_installed():
-        return INSTALL
+    if (
+        boot_source_format(row["disk_format"], row["container_format"]) in CONVERTIBLE_FORMATS
+        and not is_installed()
+    ):
+        return INSTALL_HINT
     return "The image has no boot form from which a volume can be created."
 
 
@@ -220,10 +225,10 @@ def boot_location(row: Mapping[str, Any]) -> Location | None:
     """
     if row["status"] not in READABLE_STATUSES or not row["volume_id"]:
         return None
-    if bootable(row["disk_format"], row["container_format"]) == "raw":
+    if boot_source_format(row["disk_format"], row["container_format"]) == "raw":
         return Location(row["volume_id"], row["volume_id"])
     if row["boot_form"] == states.READY:
-        return Location(raw_volume(row["volume_id"]), row["volume_id"])
+        return Location(raw_volume_id(row["volume_id"]), row["volume_id"])
     return None
 
 
@@ -237,10 +242,10 @@ def render_locations(row: Row) -> list[dict[str, Any]]:
     form = row["disk_format"] or "raw"
     volume_id, size = row["volume_id"], row["size"]
     metadata = {"store": STORE, "form": form, "size": size}
-    entries = [{"url": location(volume_id, volume_id), "metadata": metadata}]
-    if bootable(row["disk_format"], row["container_format"]) == "raw":
+    entries = [{"url": location_url(volume_id, volume_id), "metadata": metadata}]
+    if boot_source_format(row["disk_format"], row["container_format"]) == "raw":
         metadata["form"] = "raw"
     elif row["boot_form"] == states.READY:
         raw = {"store": STORE, "form": "raw", "size": row["virtual_size"]}
-        entries.append({"url": location(raw_volume(volume_id), volume_id), "metadata": raw})
+        entries.append({"url": location_url(raw_volume_id(volume_id), volume_id), "metadata": raw})
     return entries

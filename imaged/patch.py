@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from core.api.fault import Fault, bad_request
 from imaged.attributes import check_name, check_value
 
-OLD, NEW = (f"application/openstack-images-v2.{minor}-json-patch" for minor in "01")
-KINDS = (OLD, NEW)
+PATCH_V2_0, PATCH_V2_1 = (f"application/openstack-images-v2.{minor}-json-patch" for minor in "01")
+MEDIA_TYPES = (PATCH_V2_0, PATCH_V2_1)
 OPERATIONS = ("add", "remove", "replace")
 CHANGE_COUNT_MAX = 1000
 
@@ -34,8 +34,8 @@ class Change(NamedTuple):
 
 def parse(content_type: str, body: Any) -> list[Change]:
     """Parse and validate a patch request, or raise Fault 400, 403 or 415."""
-    if content_type not in KINDS:
-        allowed = ", ".join(KINDS)
+    if content_type not in MEDIA_TYPES:
+        allowed = ", ".join(MEDIA_TYPES)
         raise Fault(
             415,
             f"Image PATCH expects Content-Type one of: {allowed}",
@@ -45,16 +45,16 @@ def parse(content_type: str, body: Any) -> list[Change]:
         raise bad_request("Request body must be a JSON array of operation objects.")
     if len(body) > CHANGE_COUNT_MAX:
         raise bad_request("There are too many operations.")
-    return [_change(raw_change, old=content_type == OLD) for raw_change in body]
+    return [_parse_change(raw_change, old=content_type == PATCH_V2_0) for raw_change in body]
 
 
-def _change(raw: Any, *, old: bool) -> Change:
+def _parse_change(raw: Any, *, old: bool) -> Change:
     if not isinstance(raw, dict):
         raise bad_request("Operations must be JSON objects.")
-    operation, pointer = _old_operation(raw) if old else _operation(raw)
+    operation, pointer = _parse_v2_0_operation(raw) if old else _parse_operation(raw)
     if not isinstance(pointer, str):
         raise bad_request("A pointer must be a string.")
-    name, location_index = _attribute(operation, pointer)
+    name, location_index = _parse_attribute(operation, pointer)
     if name != "locations":
         check_name(name)
     if operation == "remove":
@@ -66,7 +66,7 @@ def _change(raw: Any, *, old: bool) -> Change:
     return Change(operation, name, raw["value"], old, location_index)
 
 
-def _operation(raw: dict[str, Any]) -> tuple[str, Any]:
+def _parse_operation(raw: dict[str, Any]) -> tuple[str, Any]:
     operation = raw.get("op")
     if operation not in OPERATIONS:
         raise bad_request(
@@ -78,7 +78,7 @@ def _operation(raw: dict[str, Any]) -> tuple[str, Any]:
     return str(operation), raw["path"]
 
 
-def _old_operation(raw: dict[str, Any]) -> tuple[str, Any]:
+def _parse_v2_0_operation(raw: dict[str, Any]) -> tuple[str, Any]:
     operations = [name for name in OPERATIONS if name in raw]
     if len(operations) != 1:
         raise bad_request(
@@ -87,7 +87,7 @@ def _old_operation(raw: dict[str, Any]) -> tuple[str, Any]:
     return operations[0], raw[operations[0]]
 
 
-def _attribute(operation: str, pointer: str) -> tuple[str, str]:
+def _parse_attribute(operation: str, pointer: str) -> tuple[str, str]:
     path = parse_pointer(pointer)
     depth = 2 if path[0] == "locations" and operation != "replace" else 1
     if len(path) != depth:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-EVERYBODY, NOBODY = "@", "!"
+ALL_ROLES, NO_ROLES = "@", "!"
 VERBS = ("create", "read", "update", "delete")
 
 
@@ -20,10 +20,10 @@ class PropertyRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Regular expression for property names, with the roles allowed for each verb."""
 
     pattern: str
-    create: tuple[str, ...] = (NOBODY,)
-    read: tuple[str, ...] = (NOBODY,)
-    update: tuple[str, ...] = (NOBODY,)
-    delete: tuple[str, ...] = (NOBODY,)
+    create: tuple[str, ...] = (NO_ROLES,)
+    read: tuple[str, ...] = (NO_ROLES,)
+    update: tuple[str, ...] = (NO_ROLES,)
+    delete: tuple[str, ...] = (NO_ROLES,)
 
 
 def check_rules(rules: Iterable[PropertyRule]) -> None:
@@ -44,5 +44,7 @@ def is_allowed(rules: Sequence[PropertyRule], verb: str, name: str, roles: Itera
     for rule in rules:
         if re.fullmatch(rule.pattern, name):
             allowed = getattr(rule, verb)
-            return NOBODY not in allowed and (EVERYBODY in allowed or bool(set(allowed) & {*roles}))
+            return NO_ROLES not in allowed and (
+                ALL_ROLES in allowed or bool(set(allowed) & {*roles})
+            )
     return False

@@ -43,7 +43,9 @@ def usage(images: Iterable[Mapping[str, Any]]) -> dict[str, int]:
     }
 
 
-def check(limits: Mapping[str, int], used: Mapping[str, int], resource: str, amount: int = 1) -> None:
+def check(
+    limits: Mapping[str, int], used: Mapping[str, int], resource: str, amount: int = 1
+) -> None:
     """Raise Fault 413 if `amount` units of a resource would exceed its limit."""
     limit = limits.get(resource, -1)
     if limit >= 0 and used[resource] + amount > limit:

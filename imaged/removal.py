@@ -6,7 +6,7 @@ from core.jobs.worker import Finish
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged.content import Contents
+from imaged.content import ImageStore
 from imaged.db import images, registry, tasks
 from imaged.service import Service
 
@@ -20,11 +20,11 @@ async def remove(service: Service, job: Row) -> Finish:
         Unavailable: Another service still needs the data.
     """
     image_id = job["subject_id"]
-    await registry.check_unread(service, image_id)
+    await registry.check_not_in_use(service, image_id)
     async with service.database.read() as db:
         row = await rows.by_id(db, images.TABLE, image_id)
     if row is not None:
-        await Contents(service).discard(row["volume_id"])
+        await ImageStore(service).discard(row["volume_id"])
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
@@ -46,7 +46,7 @@ async def discard(service: Service, job: Row) -> Finish:
     async with service.database.write() as db:
         reference_count = await rows.count(db, table, table.c.volume_id == volume_id)
     if not reference_count:
-        await Contents(service).discard(volume_id)
+        await ImageStore(service).discard(volume_id)
 
     async def finish(db: Connection) -> None:
         del db

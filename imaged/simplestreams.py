@@ -20,7 +20,16 @@ from core.errors import Refused
 INDEX, PRODUCTS = "index:1.0", "products:1.0"
 CONTENT = "image-downloads"
 # Bootable disk types, in order of preference.
-KINDS = ("disk1.img", "disk-kvm.img", "disk.img", "qcow2", "uefi1.img", "disk.qcow2", "vmdk", "raw")
+DISK_FILE_TYPES = (
+    "disk1.img",
+    "disk-kvm.img",
+    "disk.img",
+    "qcow2",
+    "uefi1.img",
+    "disk.qcow2",
+    "vmdk",
+    "raw",
+)
 ROOT = "streams/v1/"
 
 
@@ -75,7 +84,7 @@ def check_relative_path(path: str) -> str:
     return path
 
 
-def disks(products: dict[str, Any], pattern: str = "*") -> list[Disk]:
+def find_disks(products: dict[str, Any], pattern: str = "*") -> list[Disk]:
     """Return the newest disk of each product whose name or alias matches a glob.
 
     The result is sorted by product name.
@@ -85,7 +94,7 @@ def disks(products: dict[str, Any], pattern: str = "*") -> list[Disk]:
     products_by_name: dict[str, Any] = raw_products if isinstance(raw_products, dict) else {}
     for name, product in sorted(products_by_name.items(), key=lambda pair: pair[0]):
         if isinstance(product, dict) and _matches(name, product, pattern):
-            disk = _newest(name, product)
+            disk = _newest_disk(name, product)
             if disk is not None:
                 matches.append(disk)
     return matches
@@ -97,13 +106,13 @@ def _matches(name: str, product: dict[str, Any], pattern: str) -> bool:
     return any(fnmatchcase(candidate, pattern) for candidate in names)
 
 
-def _newest(name: str, product: dict[str, Any]) -> Disk | None:
+def _newest_disk(name: str, product: dict[str, Any]) -> Disk | None:
     raw_versions = product.get("versions")
     versions: dict[str, Any] = raw_versions if isinstance(raw_versions, dict) else {}
     for version, body in sorted(versions.items(), key=lambda pair: pair[0], reverse=True):
         items = body.get("items") if isinstance(body, dict) else None
         by_kind = {str(item.get("ftype")): item for item in _entries(items)}
-        for kind in KINDS:
+        for kind in DISK_FILE_TYPES:
             item = by_kind.get(kind)
             if item is not None and isinstance(item.get("path"), str):
                 return _disk(name, version, product, item)

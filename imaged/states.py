@@ -26,7 +26,7 @@ TRANSITIONS: Mapping[str, frozenset[str]] = {
 }
 
 # States of the boot form that volumes are cloned from: not requested, requested, ready, impossible.
-NOT_ASKED, WANTED, READY, IMPOSSIBLE = "", "wanted", "ready", "impossible"
+NOT_REQUESTED, REQUESTED, READY, IMPOSSIBLE = "", "wanted", "ready", "impossible"
 
 PENDING, PROCESSING, SUCCESS, FAILURE = "pending", "processing", "success", "failure"
 

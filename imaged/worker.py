@@ -10,7 +10,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged import job_queue, locations, removal, states
-from imaged.content import Contents
+from imaged.content import ImageStore
 from imaged.db import images, tasks
 from imaged.ingest import hashing, upload
 from imaged.ingest import importer as importing
@@ -26,9 +26,9 @@ def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
     """Return this process's worker and its uploader, whose uploads are job attempts."""
     handlers: dict[str, JobHandler[Service]] = {}
     worker = Worker(
-        service, job_queue.JOBS, handlers, tidy=tasks.delete_expired, side_by_side=CONCURRENT_JOBS
+        service, job_queue.JOBS, handlers, tidy=tasks.delete_expired, concurrency=CONCURRENT_JOBS
     )
-    image_store = Contents(service)
+    image_store = ImageStore(service)
     uploader = Uploader(service, image_store, worker)
     http_client = GuardedClient(service.settings.networks(), service.settings.download_ports)
     importer = Importer(service, uploader, Fetcher(http_client))
@@ -38,9 +38,9 @@ def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
         return await _convert(service, converter, job)
 
     handlers |= {
-        job_queue.INTAKE: JobHandler(upload.roll_back_abandoned),
+        job_queue.UPLOAD: JobHandler(upload.roll_back_abandoned),
         job_queue.IMPORT: JobHandler(importer.perform, importing.on_failure),
-        job_queue.ADOPT: JobHandler(locations.adopt, locations.on_adopt_failure),
+        job_queue.CLONE: JobHandler(locations.clone_location, locations.on_clone_failure),
         job_queue.CONVERT: JobHandler(convert, on_convert_failure),
         job_queue.HASH: JobHandler(hashing.hash_contents, hashing.on_failure),
         job_queue.REMOVE: JobHandler(removal.remove),

@@ -17,11 +17,11 @@ from core.env import Env
 from core.errors import Refused, Unavailable
 from core.rpc.link import Link
 from core.rpc.wire_error import Failure, error_of
-from core.sql.fair_lock import ASKER
+from core.sql.fair_lock import REQUESTER
 from meterd import wire
 from meterd.contract import CONCURRENT_CALCULATIONS, Batch, SignedBatch
 
-CALL_S = 70.0  # Longer than the daemon's own timeout.
+CALL_TIMEOUT_S = 70.0  # Longer than the daemon's own timeout.
 CONNECT_S = 5.0
 PER_PROJECT_MAX = CONCURRENT_CALCULATIONS // 2  # Concurrent calculations per project.
 
@@ -33,14 +33,14 @@ class DaemonMeasures:
         self._link = Link(env, address, key)
         self._slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._tickets = itertools.count(1)
-        self._answers: set[asyncio.Task[Any]] = set()
+        self._pending_calls: set[asyncio.Task[Any]] = set()
 
     def close(self) -> None:
         """Close the connection."""
         self._link.close()
 
     async def write(self, batch: Batch) -> None:
-        for body in wire.bodies(batch):
+        for body in wire.split_into_bodies(batch):
             await self._call(wire.WRITE, body)
 
     async def delete(self, metric_ids: Sequence[str]) -> None:
@@ -58,17 +58,17 @@ class DaemonMeasures:
 
         A cancelled calculation holds its slot until it has stopped.
         """
-        requester, ticket = ASKER.get(), next(self._tickets)
+        requester, ticket = REQUESTER.get(), next(self._tickets)
         body = wire.encode(wire.Request(name, request, requester, ticket))
         project_slots = self._slots.setdefault(requester, asyncio.Semaphore(PER_PROJECT_MAX))
         await self._connect()
         await project_slots.acquire()
         call_task = asyncio.create_task(self._call(wire.CALCULATE, body))
-        self._answers.add(call_task)
+        self._pending_calls.add(call_task)
 
         def ended(_: object) -> None:
             project_slots.release()
-            self._answers.discard(call_task)
+            self._pending_calls.discard(call_task)
             if not call_task.cancelled():
                 # Retrieve the exception, as the caller may have been cancelled.
                 call_task.exception()
@@ -77,7 +77,7 @@ class DaemonMeasures:
         try:
             return await asyncio.shield(call_task)
         except asyncio.CancelledError:
-            self._link.tell(wire.CANCEL, 0, b"", wire.encode(ticket))
+            self._link.notify(wire.CANCEL, 0, b"", wire.encode(ticket))
             raise
 
     async def _connect(self) -> None:
@@ -90,12 +90,14 @@ class DaemonMeasures:
         Raises the daemon's error, or Unavailable if the daemon is unreachable.
         """
         try:
-            async with asyncio.timeout(CALL_S):
+            async with asyncio.timeout(CALL_TIMEOUT_S):
                 await self._connect()
                 continuation, chunk = await self._exchange_frame(operation, body)
                 chunks = [chunk]
                 while continuation:
-                    continuation, chunk = await self._exchange_frame(wire.CONTINUE, wire.encode(continuation))
+                    continuation, chunk = await self._exchange_frame(
+                        wire.CONTINUE, wire.encode(continuation)
+                    )
                     chunks.append(chunk)
         except TimeoutError:
             raise Unavailable("NoAnswer", "the meter daemon did not respond in time") from None
@@ -103,7 +105,7 @@ class DaemonMeasures:
 
     async def _exchange_frame(self, operation: int, body: bytes) -> tuple[int, bytes]:
         """Exchange one frame; return the continuation number (0 if none) and the chunk."""
-        frame = await self._link.ask(operation, 0, b"", body)
+        frame = await self._link.request(operation, 0, b"", body)
         if frame.status == wire.FAILED:
             raise error_of(msgspec.msgpack.decode(frame.head, type=Failure))
         if frame.status == wire.MALFORMED:

@@ -17,7 +17,7 @@ from core.observability.metrics import Metrics
 from core.real import RealEnv
 from core.runtime import daemon
 from meterd.contract import Measures
-from meterd.rpc import Calls
+from meterd.rpc import RpcServer
 from meterd.store import ACCOUNT
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
@@ -53,7 +53,7 @@ class LazyPointStore:
             self._opened.set()
         return InProcessMeasures(self._points, self._signed)
 
-    async def store(self) -> None:
+    async def run_maintenance(self) -> None:
         """Run the store's background maintenance forever, once the store is in use."""
         if not await self._has_points():
             await self._opened.wait()
@@ -84,14 +84,14 @@ async def serve(data: Path) -> None:
     env = RealEnv()
     cluster = connect(installation, env)
     point_store = LazyPointStore(env, cluster)
-    calls = Calls(env, installation.secrets().cluster_key, point_store.open)
+    calls = RpcServer(env, installation.secrets().cluster_key, point_store.open)
     await calls.frames.listen(installation.meter_socket)
     await cluster.wait_up(CONNECT_S)
     metrics_port = await daemon.serve_metrics(Metrics(point_store.gauges))
     daemon.report_ready({"metrics": metrics_port})
-    maintenance = asyncio.create_task(point_store.store())
+    maintenance = asyncio.create_task(point_store.run_maintenance())
     stop_task = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
-    await daemon.while_running(stop_task, [maintenance])
+    await daemon.wait_for_stop_or_failure(stop_task, [maintenance])
     maintenance.cancel()
     calls.frames.close()
     cluster.close()

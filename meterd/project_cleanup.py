@@ -12,7 +12,7 @@ import sqlalchemy as sa
 
 from authd.tables import project as identity
 from core.auth.service_token import SERVICE
-from core.jobs.queue import FOLLOW_S, Job, Requester
+from core.jobs.queue import POSTPONED_DEADLINE_S, Job, Requester
 from core.jobs.worker import Finish, JobHandler
 from core.sql import rows
 from core.sql.database import Changes, Connection, after_commit
@@ -35,18 +35,20 @@ def subscribe(service: Service) -> None:
     async def hear(db: Connection, changes: Changes) -> None:
         for project_id in sorted(changes.get("project", ())):
             if await rows.by_id(db, identity.project, project_id) is None:
-                await _silence(service, db, project_id)
+                await _start_cleanup(service, db, project_id)
 
-    service.database.accounts.append(hear)
+    service.database.accounting_hooks.append(hear)
 
 
-async def _silence(service: Service, db: Connection, project_id: str) -> None:
+async def _start_cleanup(service: Service, db: Connection, project_id: str) -> None:
     disabled = {"enabled": False, "due_us": None}
     await rows.update_where(db, alarms.TABLE, disabled, alarms.TABLE.c.project_id == project_id)
     for table in (JOBS.table, alarms.QUOTAS):
         await rows.delete(db, table, table.c.project_id == project_id)
     requester = Requester(SERVICE.project_id, SERVICE.user_id)
-    job = Job(service.new_id(), KIND, project_id, requester, service.now_us(), FOLLOW_S, 0, {})
+    job = Job(
+        service.new_id(), KIND, project_id, requester, service.now_us(), POSTPONED_DEADLINE_S, 0, {}
+    )
     await JOBS.add(db, job)
     after_commit(db, "alarms", service.wake)
 

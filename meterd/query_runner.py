@@ -9,18 +9,18 @@ from weakref import WeakValueDictionary
 
 from core.errors import Unavailable
 from core.sql.database import Connection, Database
-from core.sql.fair_lock import ASKER
+from core.sql.fair_lock import REQUESTER
 
-SEARCH_S = 5.0  # Includes the time spent waiting.
+SEARCH_TIMEOUT_S = 5.0  # Includes the time spent waiting.
 
 
-class Searches:
+class SearchLimiter:
     """Runner that serialises each project's searches.
 
     A project therefore uses at most one of the few database connections.
     """
 
-    def __init__(self, most_s: float = SEARCH_S) -> None:
+    def __init__(self, most_s: float = SEARCH_TIMEOUT_S) -> None:
         self.timeout_s = most_s
         self._project_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -31,7 +31,7 @@ class Searches:
         Raises:
             Unavailable: Waiting and searching together take longer than `timeout_s` seconds.
         """
-        lock = self._project_locks.setdefault(ASKER.get(), asyncio.Lock())
+        lock = self._project_locks.setdefault(REQUESTER.get(), asyncio.Lock())
         try:
             async with asyncio.timeout(self.timeout_s), lock, database.read() as db:
                 yield db

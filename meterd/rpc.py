@@ -16,18 +16,18 @@ from core.limits import FRAME_BYTES_MAX
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, ServerConnection
 from core.rpc.wire_error import failure_of
-from core.sql.fair_lock import ASKER, FairLock
+from core.sql.fair_lock import REQUESTER, FairLock
 from meterd import wire
 from meterd.contract import CONCURRENT_CALCULATIONS, Incoming, Measures, SignedBatch
 
 log = logging.getLogger("ringstack.meter")
 
-CALL_S = 60.0
+CALL_TIMEOUT_S = 60.0
 CONTINUATION_TTL_S = 30.0  # How long the remainder of a long reply is kept.
-Verb = Callable[[Any], Awaitable[Any]]
+Operation = Callable[[Any], Awaitable[Any]]
 
 
-class Calls:
+class RpcServer:
     """RPC handler for callers that authenticated with the installation key.
 
     `opened` returns the measures store, and may be slow on its first call.
@@ -35,18 +35,21 @@ class Calls:
 
     def __init__(self, env: Env, key: bytes, open_measures: Callable[[], Measures]) -> None:
         self.frames = FrameServer(env, key, self.handle)
-        self._opened = open_measures
+        self._open_measures = open_measures
         self._tasks: set[asyncio.Task[None]] = set()
         self._numbers = itertools.count(1)
         self._continuations: dict[int, memoryview] = {}
         self._slots = FairLock(CONCURRENT_CALCULATIONS)
         # Keyed by connection and ticket.
         self._deadlines: dict[tuple[ServerConnection, int], asyncio.Timeout] = {}
-        self._verbs: Mapping[int, tuple[Any, Verb]] = {
+        self._operations: Mapping[int, tuple[Any, Operation]] = {
             wire.WRITE: (dict[str, Incoming], lambda batch: open_measures().write(batch)),
             wire.DELETE: (list[str], lambda metric_ids: open_measures().delete(metric_ids)),
             wire.STORE_SIGNED: (SignedBatch, lambda batch: open_measures().store_signed(batch)),
-            wire.METRIC_IDS: (wire.Page, lambda page: open_measures().metric_ids(page.after, page.limit)),
+            wire.METRIC_IDS: (
+                wire.Page,
+                lambda page: open_measures().metric_ids(page.after, page.limit),
+            ),
             wire.CALCULATE: (wire.Request, self._calculate),
         }
 
@@ -57,9 +60,9 @@ class Calls:
         task.add_done_callback(self._tasks.discard)
 
     async def _calculate(self, call: wire.Request) -> Any:
-        ASKER.set(call.requester)
+        REQUESTER.set(call.requester)
         async with self._slots:
-            return await self._opened().calculate(call.name, call.request)
+            return await self._open_measures().calculate(call.name, call.request)
 
     def _cancel_calculation(self, connection: ServerConnection, ticket: int) -> None:
         """Expire the deadline of a calculation that is still running."""
@@ -77,7 +80,7 @@ class Calls:
                 self._cancel_calculation(connection, msgspec.msgpack.decode(call.body, type=int))
                 connection.reply(call, wire.OK)
                 return
-            kind, operation = self._verbs[call.operation]
+            kind, operation = self._operations[call.operation]
             argument = msgspec.msgpack.decode(call.body, type=kind)
         except (KeyError, msgspec.MsgspecError) as error:
             log.warning("rejected a malformed call: %s", error)
@@ -85,7 +88,7 @@ class Calls:
             return
         ticket = (connection, argument.ticket if isinstance(argument, wire.Request) else 0)
         try:
-            async with asyncio.timeout(CALL_S) as self._deadlines[ticket]:
+            async with asyncio.timeout(CALL_TIMEOUT_S) as self._deadlines[ticket]:
                 reply = msgspec.msgpack.encode(await operation(argument))
         except RingstackError as error:
             self._reply_error(connection, call, error)

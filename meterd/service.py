@@ -16,7 +16,7 @@ from core.auth.service_token import on_behalf
 from core.env import Env
 from core.sql.database import Connection, Database
 from meterd.contract import Measures
-from meterd.query_runner import Searches
+from meterd.query_runner import SearchLimiter
 
 BUCKETS_MAX = 1000  # Maximum number of buckets per project that are measured individually.
 # Returns the roles of a user in a project.
@@ -51,10 +51,10 @@ class Service:
     # Returns no roles for a user that has lost write access to the project.
     roles_of: RolesOf
     node: str = "localhost"
-    choices: Path | None = None  # Directory of `metering.yaml` and `prices.yaml`.
+    policy_dir: Path | None = None  # Directory of `metering.yaml` and `prices.yaml`.
     account_of: AccountOf | None = None  # None if there is no object store.
     woken: asyncio.Event = field(default_factory=asyncio.Event)
-    searches: Searches = field(default_factory=Searches)
+    searches: SearchLimiter = field(default_factory=SearchLimiter)
 
     def context(self, project_id: str, user_id: str) -> RequestContext:
         """Return a context with member rights, for alarm actions on the owner's behalf."""

@@ -72,7 +72,7 @@ def encode(argument: Any) -> bytes:
     return body
 
 
-def bodies(batch: Batch, bytes_max: int = WRITE_BYTES_MAX) -> Iterator[bytes]:
+def split_into_bodies(batch: Batch, bytes_max: int = WRITE_BYTES_MAX) -> Iterator[bytes]:
     """Split a batch into as many encoded call bodies as needed.
 
     The errors are those of `encode`.
@@ -83,7 +83,7 @@ def bodies(batch: Batch, bytes_max: int = WRITE_BYTES_MAX) -> Iterator[bytes]:
         yield body
         return
     for part in _halves(batch):
-        yield from bodies(part, bytes_max)
+        yield from split_into_bodies(part, bytes_max)
 
 
 def _halves(batch: Batch) -> tuple[Batch, Batch]:

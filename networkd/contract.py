@@ -12,7 +12,9 @@ import msgspec
 
 # Prefix of a guest's interface name on its host. The first 11 characters of the port ID follow.
 TAP = "tap"
-SERVICE = "network:"  # Prefix of `device_owner` for ports that do not belong to guests.
+SERVICE_OWNER_PREFIX = (
+    "network:"  # Prefix of `device_owner` for ports that do not belong to guests.
+)
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -87,7 +89,9 @@ class Port(msgspec.Struct, frozen=True):
 
 def is_guest(port: Port, host: str) -> bool:
     """Return True if the port belongs to a guest on `host`."""
-    return port.host == host and bool(port.owner) and not port.owner.startswith(SERVICE)
+    return (
+        port.host == host and bool(port.owner) and not port.owner.startswith(SERVICE_OWNER_PREFIX)
+    )
 
 
 class Network(msgspec.Struct, frozen=True):
@@ -144,7 +148,7 @@ class Forwarding(msgspec.Struct, frozen=True):
         """True if all external ports map to a single internal port."""
         return self.inside_ports[0] == self.inside_ports[1]
 
-    def inner(self, external_port: int) -> int:
+    def internal_port(self, external_port: int) -> int:
         """Return the internal port to which an external port maps."""
         first = self.inside_ports[0]
         return first if self.has_single_target else first + external_port - self.outside_ports[0]
@@ -154,7 +158,10 @@ class Forwarding(msgspec.Struct, frozen=True):
         for low, high in (self.outside_ports, self.inside_ports):
             if not 1 <= low <= high <= 65_535:
                 raise ValueError(f"{low} to {high} is not a valid port range")
-        if not self.has_single_target and self.inner(self.outside_ports[1]) != self.inside_ports[1]:
+        if (
+            not self.has_single_target
+            and self.internal_port(self.outside_ports[1]) != self.inside_ports[1]
+        ):
             raise ValueError(
                 "the internal range must be a single port or the same size as the external range"
             )

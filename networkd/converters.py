@@ -76,7 +76,7 @@ def text(most: int = 255, *, least: int = 0) -> Convert:
     return convert
 
 
-def plain(most: int = 255) -> Convert:
+def single_line(most: int = 255) -> Convert:
     """Return a converter for a single-line string without control characters.
 
     Such a value may be written into a configuration file.
@@ -202,7 +202,7 @@ def mac(value: Any, name: str) -> str:
 
 def dns_name(value: Any, name: str) -> str:
     """Validate and lower-case a DNS name (RFC 1123). It may be empty or end with a dot."""
-    hostname: str = plain(255)(value, name)
+    hostname: str = single_line(255)(value, name)
     labels = hostname.removesuffix(".").split(".")
     if hostname and not all(LABEL.fullmatch(label) for label in labels):
         raise invalid_value(name, value, "is not a valid DNS name")
@@ -252,7 +252,7 @@ def record(fields: Mapping[str, Convert], *required: str) -> Convert:
     return convert
 
 
-def plain_object(value: Any, name: str) -> dict[str, Any]:
+def free_form_object(value: Any, name: str) -> dict[str, Any]:
     """Validate a free-form object of limited size, treating null as empty."""
     if value is None:
         return {}

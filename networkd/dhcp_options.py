@@ -93,7 +93,7 @@ NAMES: Mapping[int, Mapping[str, int]] = {
         "tzdb-timezone": 42,
     },
 }
-ADDRESSES = {  # Options for which dnsmasq accepts only addresses.
+ADDRESS_OPTIONS = {  # Options for which dnsmasq accepts only addresses.
     4: frozenset(
         {1, 3, 6, 7, 9, 16, 21, 28, 32, 33, 41, 42, 44, 45, 48, 49, 50, 54, 65, 68, 69, 70, 71, 74}
         | {150, 255}
@@ -102,14 +102,14 @@ ADDRESSES = {  # Options for which dnsmasq accepts only addresses.
 }
 # For IPv4: options that are always strings, options that reject numbers, and the pattern that
 # dnsmasq reads as addresses in all other options.
-TEXTS = frozenset({12, 15, 17, 18, 40, 51, 58, 59, 64, 66, 67, 100, 101, 119})
-NOT_NUMBERS = frozenset({43, 52, 55, 56, 57, 61, 81, 82, 118})
+STRING_OPTIONS = frozenset({12, 15, 17, 18, 40, 51, 58, 59, 64, 66, 67, 100, 101, 119})
+NON_NUMERIC_OPTIONS = frozenset({43, 52, 55, 56, 57, 61, 81, 82, 118})
 NUMERIC = re.compile(r"-?[0-9]+")
 NUMBER = re.compile(r"[0-9]{1,9}")
-LIKE_ADDRESSES = re.compile(r"(?=.*[0-9])(?=.*[./, ])[0-9./, ]+")
+ADDRESS_LIKE = re.compile(r"(?=.*[0-9])(?=.*[./, ])[0-9./, ]+")
 NUMBER_MAX = {4: 254, 6: 65_535}
 MESSAGE_TYPE = 53  # Reserved for the DHCP protocol itself.
-KINDS = {4: "option", 6: "option6"}
+OPTION_PREFIXES = {4: "option", 6: "option6"}
 VALUE = re.compile(r"[A-Za-z0-9 ._:/,;=+@%~()\[\]{}$?&!*-]{0,255}")
 
 
@@ -142,15 +142,17 @@ def line(name: str, value: str, version: int) -> str:
     code = number(name, version)
     if not VALUE.fullmatch(value):
         raise ValueError(f"{value[:80]!r} is no value of a DHCP option")
-    if version == 4 and code in NOT_NUMBERS and NUMERIC.fullmatch(value):
+    if version == 4 and code in NON_NUMERIC_OPTIONS and NUMERIC.fullmatch(value):
         raise ValueError(f"{name} is no number")
-    if value and code in ADDRESSES[version]:
+    if value and code in ADDRESS_OPTIONS[version]:
         for item in value.split(","):
             _check_address(item.strip(" []" if version == 6 else " "), name, version)
-    elif version == 4 and code not in TEXTS and LIKE_ADDRESSES.fullmatch(value):
+    elif version == 4 and code not in STRING_OPTIONS and ADDRESS_LIKE.fullmatch(value):
         for item in value.split(","):
             _check_address(item.partition("/")[0].strip(), name, version)
-    option_key = name if name.isdecimal() and version == 4 else f"{KINDS[version]}:{name.lower()}"
+    option_key = (
+        name if name.isdecimal() and version == 4 else f"{OPTION_PREFIXES[version]}:{name.lower()}"
+    )
     return f"{option_key},{value}" if value else option_key
 
 

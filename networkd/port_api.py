@@ -91,7 +91,7 @@ class PortAPI:
 
         Without `ids`, return all networks on which the caller's project can place servers.
         """
-        caller, table = context.under(self._service.policy), networks.TABLE
+        caller, table = context.with_policy(self._service.policy), networks.TABLE
         is_owned = table.c.project_id == caller.identity.project_id
         usable = sa.and_(is_owned | table.c.shared, table.c.admin_state_up, ~table.c.external)
         condition = table.c.id.in_(ids) if ids else usable
@@ -125,7 +125,7 @@ class PortAPI:
             NotFound: No group matches.
             Conflict: Several groups have the name.
         """
-        caller, table = context.under(self._service.policy), security_groups.TABLE
+        caller, table = context.with_policy(self._service.policy), security_groups.TABLE
         statement = sa.select(table).where(
             table.c.project_id == caller.identity.project_id,
             table.c.id.in_(names) | table.c.name.in_(names),
@@ -138,7 +138,7 @@ class PortAPI:
         self, db: Connection, context: RequestContext, ids: Sequence[str]
     ) -> dict[str, str]:
         """Return the names of the given security groups that the caller may see, by ID."""
-        caller = context.under(self._service.policy)
+        caller = context.with_policy(self._service.policy)
         statement = sa.select(security_groups.TABLE).where(security_groups.TABLE.c.id.in_(ids))
         group_rows = await rows.fetch_all(db, statement) if ids else []
         return {
@@ -173,7 +173,9 @@ class PortAPI:
 
     async def port(self, db: Connection, context: RequestContext, port_id: str) -> Port:
         """Return a port that the caller may see, or raise NotFound."""
-        _, view = await self._ports.get_with_view(db, context.under(self._service.policy), port_id)
+        _, view = await self._ports.get_with_view(
+            db, context.with_policy(self._service.policy), port_id
+        )
         return (await _ports(db, [view]))[0]
 
     async def ports(self, db: Connection, port_ids: Sequence[str]) -> list[Port]:
@@ -206,7 +208,7 @@ class PortAPI:
             NotFound: The network or a group is not found.
             Conflict: The request conflicts with existing state.
         """
-        caller = context.under(self._service.policy)
+        caller = context.with_policy(self._service.policy)
         body: Row = {"network_id": network_id, "device_id": binding.device_id}
         if binding.hostname:
             body["dns_name"] = binding.hostname
@@ -217,7 +219,7 @@ class PortAPI:
         values = {
             **decode_attributes(self._ports.attributes, body, new=True),
             "project_id": pop_owner_project(caller, {"project_id": project_id}),
-            **_bound(binding),
+            **_binding_attributes(binding),
         }
         (name,) = await self._ports.create_checked(db, caller, [(values, list(body))])
         await notify_hosts(db, self._service, "port", name)
@@ -235,13 +237,13 @@ class PortAPI:
             NotFound: The port is not found.
             Conflict: Another device has the port.
         """
-        caller = context.under(self._service.policy)
+        caller = context.with_policy(self._service.policy)
         row, view = await self._ports.get_with_view(db, caller, port_id)
         is_in_use = row["device_id"] not in {"", binding.device_id}
         if is_in_use and not self._service.env.mutant_enabled("port-not-asked"):
             raise in_use("PortInUse", f"Port {port_id} is still in use.")
-        self._ports.permit_change(caller, target_of(view), {"device_id": binding.device_id})
-        bound = _bound(binding)
+        self._ports.authorize_update(caller, target_of(view), {"device_id": binding.device_id})
+        bound = _binding_attributes(binding)
         if binding.hostname and row["device_id"] != binding.device_id:
             _check_dns_name(row, binding)
             bound["dns_name"] = binding.hostname
@@ -273,7 +275,7 @@ class PortAPI:
         """
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
-            unbound = {**_bound(Binding("", "", "")), "dns_name": ""}
+            unbound = {**_binding_attributes(Binding("", "", "")), "dns_name": ""}
             await self._change(db, self._service_context(), row, unbound)
             if let_go:
                 await quarantine.lift(db, row)
@@ -316,10 +318,10 @@ class PortAPI:
             NotFound: The port or a group is not found.
             Refused: The change is not allowed.
         """
-        caller = context.under(self._service.policy)
+        caller = context.with_policy(self._service.policy)
         row, view = await self._ports.get_with_view(db, caller, port_id)
         changes = {"security_groups": list(group_ids)}
-        self._ports.permit_change(caller, target_of(view), changes)
+        self._ports.authorize_update(caller, target_of(view), changes)
         await self._change(db, caller, row, changes)
 
     async def _change(self, db: Connection, caller: RequestContext, row: Row, changes: Row) -> None:
@@ -332,7 +334,7 @@ class PortAPI:
         return RequestContext(self._service.policy, SERVICE)
 
 
-def _bound(binding: Binding) -> Row:
+def _binding_attributes(binding: Binding) -> Row:
     """Convert a binding to port attributes."""
     return {
         "device_id": binding.device_id,

@@ -61,7 +61,7 @@ def port_value(value: Any, name: str) -> int | None:
     try:
         return int(integer(0, 65_535)(value, name))
     except NetworkFault:
-        raise _bad("InvalidPortValue", f"Invalid value for port {str(value)[:80]}") from None
+        raise _rule_error("InvalidPortValue", f"Invalid value for port {str(value)[:80]}") from None
 
 
 def ethertype(value: Any, name: str) -> str:
@@ -105,7 +105,7 @@ def check(rule: Mapping[str, Any]) -> None:
     kind = rule["protocol"]
     version = 4 if rule["ethertype"] == "IPv4" else 6
     if kind in ONLY_V6 and version == 4:
-        raise _bad(
+        raise _rule_error(
             "EthertypeConflictWithProtocol",
             f"Invalid ethertype {rule['ethertype']} for protocol {kind}.",
         )
@@ -115,11 +115,13 @@ def check(rule: Mapping[str, Any]) -> None:
         if rule[name] is not None
     ]
     if len(remotes) > 1:
-        raise _bad("MultipleRemoteEntities", f"Only one of {', '.join(remotes)} may be given.")
+        raise _rule_error(
+            "MultipleRemoteEntities", f"Only one of {', '.join(remotes)} may be given."
+        )
     if rule["remote_ip_prefix"] is not None:
         net = ipaddress.ip_network(rule["remote_ip_prefix"], strict=False)
         if net.version != version:
-            raise _bad(
+            raise _rule_error(
                 "RuleParameterConflict",
                 f"Conflicting value ethertype {rule['ethertype']} for CIDR "
                 f"{rule['remote_ip_prefix']}",
@@ -131,41 +133,41 @@ def _check_ports(kind: str | None, low: int | None, high: int | None) -> None:
     if low is None and high is None:
         return
     if kind is None:
-        raise _bad(
+        raise _rule_error(
             "ProtocolRequiredWithPorts", "Must also specify protocol if port range is given."
         )
     if kind in ICMP:
         _check_icmp(low, high)
     elif kind not in WITH_PORTS:
-        raise _bad(
+        raise _rule_error(
             "InvalidProtocolForPort",
             f"Invalid protocol {kind} for port range, only supported for TCP, UDP, UDPLITE, "
             "SCTP and DCCP.",
         )
     elif low is None or high is None or low > high:
-        raise _bad(
+        raise _rule_error(
             "InvalidPortRange", "For TCP/UDP protocols, port_range_min must be <= port_range_max"
         )
     elif low == 0:
-        raise _bad("InvalidPortValue", "Invalid value for port 0")
+        raise _rule_error("InvalidPortValue", "Invalid value for port 0")
 
 
 def _check_icmp(low: int | None, high: int | None) -> None:
     for name, value in (("type (port-range-min)", low), ("code (port-range-max)", high)):
         if value is not None and value > 255:
-            raise _bad(
+            raise _rule_error(
                 "InvalidIcmpValue",
                 f"Invalid value for ICMP {name} {value}. It must be 0 to 255.",
             )
     if low is None:
-        raise _bad(
+        raise _rule_error(
             "MissingIcmpType",
             f"ICMP code (port-range-max) {high} is provided but ICMP type (port-range-min) is "
             "missing.",
         )
 
 
-def _bad(kind: str, message: str) -> NetworkFault:
+def _rule_error(kind: str, message: str) -> NetworkFault:
     return bad_request(message, f"SecurityGroup{kind}")
 
 

@@ -34,10 +34,10 @@ from core.rpc.membership import (
     signed_bytes,
     signed_payload,
 )
-from core.rpc.mtls import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, KEY, ROSTER
+from core.rpc.mtls import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, KEY, MEMBERSHIP_FILE
 
-BEFORE = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
-AFTER = dt.datetime(2200, 1, 1, tzinfo=dt.UTC)
+NOT_BEFORE = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
+NOT_AFTER = dt.datetime(2200, 1, 1, tzinfo=dt.UTC)
 
 
 def create_authority(directory: Path, installation: str) -> None:
@@ -120,7 +120,7 @@ def verify(authority_pem: bytes, data: bytes | memoryview) -> Signed:
 
 def store_membership(directory: Path, signed: Signed) -> None:
     """Replace the stored membership list durably."""
-    write_durably(directory / ROSTER, encode_signed(signed))
+    write_durably(directory / MEMBERSHIP_FILE, encode_signed(signed))
 
 
 def _certificate(
@@ -148,8 +148,8 @@ def _certificate(
         .issuer_name(_name(issuer))
         .public_key(public)
         .serial_number(int.from_bytes(os.urandom(16), "big") >> 1 or 1)
-        .not_valid_before(BEFORE)
-        .not_valid_after(AFTER)
+        .not_valid_before(NOT_BEFORE)
+        .not_valid_after(NOT_AFTER)
         .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), True)
         .add_extension(usage, True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), False)

@@ -123,7 +123,7 @@ async def follow_throttle(store: RingStore, agent: Agent) -> None:
         try:
             throttle = store.throttle()
             agent.moving = not throttle.paused
-            agent.pace.limit_bytes_s = float(throttle.rate_bytes_s) or None
+            agent.throttle.limit_bytes_s = float(throttle.rate_bytes_s) or None
         except RingstackError as error:
             log.warning("%s", error.message)
         await asyncio.sleep(IDLE_EVERY_S)

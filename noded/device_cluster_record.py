@@ -18,7 +18,7 @@ from core.errors import Conflict, Corrupt, Refused, RingstackError
 from core.installation import IDENTITY, Installation
 from core.real import write_durably
 from core.rpc.membership import decode_signed
-from core.rpc.mtls import ROSTER, Trust
+from core.rpc.mtls import MEMBERSHIP_FILE, Trust
 from ring.device import Device
 from ring.file import decode_epoch
 from ring.local import devices_of
@@ -72,7 +72,7 @@ def device_in_newer_ring(installation: Installation) -> Device | None:
     return None if newest is local_ring else next(matches, None)
 
 
-def older_than(installation: Installation, device: Device) -> str:
+def outdated_directory_message(installation: Installation, device: Device) -> str:
     """Return the error message for a data directory older than its devices' ring."""
     return (
         f"{installation.data} is older than the ring on its devices, which lists this machine "
@@ -93,7 +93,7 @@ def adopt_newer(installation: Installation) -> None:
     store, trust = RingStore(installation.ring), Trust(installation.identity)
     node, newer_entry = installation.config().node, device_in_newer_ring(installation)
     if newer_entry is not None and newer_entry.node != node:
-        raise Refused("OlderThanName", older_than(installation, newer_entry))
+        raise Refused("OlderThanName", outdated_directory_message(installation, newer_entry))
     for path in device_paths(installation):
         try:
             if (path / RING).exists():
@@ -116,9 +116,9 @@ def adopt_newer(installation: Installation) -> None:
                         "%s has ring %d, which is newer than the local ring", path, ring.number
                     )
                     store.store(ring)
-            if trust.exists and (path / ROSTER).exists():
-                signed = (path / ROSTER).read_bytes()
-                if decode_signed(signed).roster.version > trust.roster().version:
+            if trust.exists and (path / MEMBERSHIP_FILE).exists():
+                signed = (path / MEMBERSHIP_FILE).read_bytes()
+                if decode_signed(signed).roster.version > trust.membership().version:
                     # Imported late, because it is expensive and rarely needed.
                     from noded.gossip import accept_membership
 
@@ -131,7 +131,7 @@ def copy_membership_to_devices(installation: Installation, data: bytes) -> None:
     """Write the membership list to every device that has an older one or none."""
     version = decode_signed(data).roster.version
     for path in device_paths(installation):
-        target = path / ROSTER
+        target = path / MEMBERSHIP_FILE
         try:
             if not target.exists() or decode_signed(target.read_bytes()).roster.version < version:
                 write_durably(target, data)
@@ -144,9 +144,9 @@ async def copy_membership_forever(installation: Installation, trust: Trust) -> N
     last_copied: tuple[int, int] | None = None
     while True:
         rings = RingStore(installation.ring).numbers()
-        versions = (trust.roster().version, max(rings, default=0))
+        versions = (trust.membership().version, max(rings, default=0))
         if versions != last_copied:
-            data = (trust.directory / ROSTER).read_bytes()
+            data = (trust.directory / MEMBERSHIP_FILE).read_bytes()
             await asyncio.to_thread(copy_membership_to_devices, installation, data)
             last_copied = versions
         await asyncio.sleep(EVERY_S)

@@ -24,7 +24,7 @@ from core.installation import Installation
 from core.real import write_durably
 from core.rpc.link import LOST, Link
 from core.rpc.membership import Member, decode_signed
-from core.rpc.mtls import AUTHORITY, ROSTER, Trust
+from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE, Trust
 from noded import join_client, wire
 from noded.shared_keys import SharedKeys
 from ring.epoch import Epoch
@@ -68,7 +68,7 @@ class Gossip:
         self._links: dict[Member, Link] = {}
         self._pushing: dict[str, asyncio.Task[None]] = {}
 
-    async def run_for_ever(self) -> None:
+    async def run_forever(self) -> None:
         """Poll all other nodes about once a second, forever."""
         while True:
             await asyncio.sleep(EVERY_S * (0.75 + 0.5 * self._env.random()))
@@ -87,9 +87,13 @@ class Gossip:
         results = await asyncio.gather(
             *(self._poll_node(peer) for peer in others), return_exceptions=True
         )
-        responding = {peer.name for peer, outcome in zip(others, results, strict=True) if outcome is None}
+        responding = {
+            peer.name for peer, outcome in zip(others, results, strict=True) if outcome is None
+        }
         returned = responding - self._responding
-        self._responding = responding if not returned or self._on_return(returned) else responding - returned
+        self._responding = (
+            responding if not returned or self._on_return(returned) else responding - returned
+        )
         for member, result in zip(others, results, strict=True):
             if isinstance(result, RingstackError):
                 log.debug("node %s: %s", member.name, result.message)
@@ -101,7 +105,7 @@ class Gossip:
                 raise result
 
     def _others(self) -> list[Member]:
-        membership = self._trust.roster()
+        membership = self._trust.membership()
         return [member for member in membership.members if member.name != self._node]
 
     async def _poll_membership(self, member: Member) -> tuple[Link, wire.NodeStatus]:
@@ -112,7 +116,7 @@ class Gossip:
             self._links[member] = link
         link.start()
         status = wire.decode(await call_node(link, wire.STATUS), wire.NodeStatus)
-        if status.roster > self._trust.roster().version:
+        if status.roster > self._trust.membership().version:
             await self._accept_membership(await call_node(link, wire.MEMBERSHIP))
         return link, status
 
@@ -124,7 +128,7 @@ class Gossip:
         if status.ring > (numbers[-1] if numbers else 0):
             body = await call_node(link, wire.EPOCH, wire.encode(status.ring))
             self._accept_epoch(body, member.name)
-        primary_name = self._trust.roster().keeper
+        primary_name = self._trust.membership().keeper
         if primary_name in {member.name, self._node} and status.keys not in {
             b"",
             self._keys.digest(),
@@ -136,8 +140,8 @@ class Gossip:
         if self._compared.get(name) == (remote_digest, self._keys.digest()):
             return
         keys = wire.decode(await call_node(link, wire.KEYS), dict[str, dict[int, bytes]])
-        is_keeper = self._trust.roster().keeper == self._node
-        changed = await self._env.offload(lambda: self._keys.merge(keys, is_keeper=is_keeper))
+        is_primary = self._trust.membership().keeper == self._node
+        changed = await self._env.offload(lambda: self._keys.merge(keys, is_primary=is_primary))
         if changed:
             log.info("received %s keys from node %s", ", ".join(changed), name)
         self._compared[name] = remote_digest, self._keys.digest()
@@ -157,7 +161,10 @@ class Gossip:
 
     async def _push_membership(self, member: Member) -> None:
         directory = self._trust.directory
-        pem, signed = (directory / AUTHORITY).read_bytes(), (directory / ROSTER).read_bytes()
+        pem, signed = (
+            (directory / AUTHORITY).read_bytes(),
+            (directory / MEMBERSHIP_FILE).read_bytes(),
+        )
         try:
             async with asyncio.timeout(PUSH_TIMEOUT_S):
                 await join_client.push_membership(member.address, pem, signed)
@@ -190,7 +197,7 @@ def accept_membership(trust: Trust, store: RingStore, data: bytes) -> None:
         Corrupt: The list or its signature is invalid.
         Conflict: The local list is being changed.
     """
-    if decode_signed(data).roster.version <= trust.roster().version:
+    if decode_signed(data).roster.version <= trust.membership().version:
         return
     from noded import (
         certificate_authority,  # Imports the certificate library, which is rarely needed.
@@ -198,8 +205,8 @@ def accept_membership(trust: Trust, store: RingStore, data: bytes) -> None:
 
     signed = certificate_authority.verify((trust.directory / AUTHORITY).read_bytes(), data)
     with store.locked():
-        if signed.roster.version > trust.roster().version:
-            write_durably(trust.directory / ROSTER, data)
+        if signed.roster.version > trust.membership().version:
+            write_durably(trust.directory / MEMBERSHIP_FILE, data)
             log.info(
                 "membership list version %d: %d nodes",
                 signed.roster.version,
@@ -216,7 +223,7 @@ async def call_node(link: Link, operation: int, body: bytes = b"") -> bytes:
     """
     try:
         async with asyncio.timeout(CALL_S):
-            reply = await link.ask(operation, 0, b"", body)
+            reply = await link.request(operation, 0, b"", body)
     except TimeoutError:
         raise Unavailable("NoAnswer", f"{link.address} did not respond") from None
     if reply.status == wire.OK:

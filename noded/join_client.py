@@ -64,7 +64,7 @@ async def join(address: str, pem: bytes, request: wire.JoinRequest) -> wire.Join
     context.verify_mode = ssl.CERT_REQUIRED
     for _ in range(REDIRECTS_MAX):
         reply = await _call(address, wire.JOIN, wire.encode(request), context)
-        if reply.status != wire.ELSEWHERE:
+        if reply.status != wire.REDIRECT:
             return wire.decode(_body(reply), wire.JoinResponse)
         address = bytes(reply.body).decode().removeprefix("tls:")
     raise Unavailable("NoKeeper", "the nodes disagree on the primary node; try again")
@@ -81,7 +81,7 @@ async def push_membership(address: str, pem: bytes, signed: bytes) -> None:
     context = _context()
     context.load_verify_locations(cadata=pem.decode("ascii"))
     context.verify_mode = ssl.CERT_REQUIRED
-    _body(await _call(address.removeprefix("tls:"), wire.LIST, signed, context))
+    _body(await _call(address.removeprefix("tls:"), wire.PUSH_MEMBERSHIP, signed, context))
 
 
 def _context() -> ssl.SSLContext:

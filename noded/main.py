@@ -26,7 +26,7 @@ from noded.gossip import Gossip
 from noded.scraping import scrape_forever
 from noded.server import NodeServer
 from proxy.s3 import storage_class
-from proxy.s3.expiration import Expiration
+from proxy.s3.expiration import LifecycleWorker
 from ring.epoch import Epoch
 from ring.store import RingStore
 from store.cluster_store import ClusterStore
@@ -56,18 +56,18 @@ async def serve(data: Path) -> None:
         release_removed_devices(installation, epoch)
 
     cluster.on_epoch = new_epoch
-    expiration = Expiration(
+    expiration = LifecycleWorker(
         env,
         store,
         day_us=config.lifecycle_day_s * SECOND_US,
-        classes=storage_class.checked(config.storage_classes, store.policies),
-        take=agent.pace.acquire,
+        classes=storage_class.validate_mapping(config.storage_classes, store.policies),
+        take=agent.throttle.acquire,
     )
     metrics_port = await daemon.serve_metrics(
         Metrics(
             lambda: {
-                "repair_bytes": agent.pace.spent_bytes,
-                "repair_register_bytes": agent.pace.register_bytes,
+                "repair_bytes": agent.throttle.spent_bytes,
+                "repair_register_bytes": agent.throttle.register_bytes,
                 "lifecycle_expired_objects": expiration.done.objects,
                 "lifecycle_aborted_uploads": expiration.done.uploads,
                 "lifecycle_removed_versions": expiration.done.versions,
@@ -89,9 +89,9 @@ async def serve(data: Path) -> None:
         ),
     ]
     trust = Trust(installation.identity) if config.cluster_listen is not None else None
-    if trust is None or trust.roster().keeper == config.node:
-        rings.lead()
-        conductor = Conductor(cluster, store.registers, RingFiles(env, rings), agent.pace)
+    if trust is None or trust.membership().keeper == config.node:
+        rings.track_built_epochs()
+        conductor = Conductor(cluster, store.registers, RingFiles(env, rings), agent.throttle)
         tasks.append(asyncio.create_task(conduct(conductor)))
     if trust is not None:
         server = NodeServer(env, installation, trust, agent.request_pass)
@@ -103,7 +103,7 @@ async def serve(data: Path) -> None:
             cluster.install,
             lambda nodes: stage_returning_devices(rings, nodes),
         )
-        tasks.append(asyncio.create_task(gossip.run_for_ever()))
+        tasks.append(asyncio.create_task(gossip.run_forever()))
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
         tasks.append(
             asyncio.create_task(device_cluster_record.copy_membership_forever(installation, trust))
@@ -111,7 +111,7 @@ async def serve(data: Path) -> None:
     daemon.report_ready({"metrics": metrics_port})
     stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     # Exit if a task dies, because without repair no lost data would be noticed.
-    await daemon.while_running(stop_signal, tasks)
+    await daemon.wait_for_stop_or_failure(stop_signal, tasks)
     for task in tasks:
         task.cancel()
     cluster.close()

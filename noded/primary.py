@@ -17,7 +17,7 @@ from core.data_format import DATA_FORMAT, describe_mismatch
 from core.errors import Conflict, Refused
 from core.installation import Config, Installation, identity_url
 from core.rpc.membership import Member, Membership, decode_signed, encode_signed
-from core.rpc.mtls import AUTHORITY, ROSTER
+from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE
 from noded import certificate_authority, join_token
 from noded.shared_keys import KINDS
 from noded.wire import JoinRequest, JoinResponse, Readdressed
@@ -37,7 +37,7 @@ def create_cluster(installation: Installation, config: Config) -> None:
     `config.cluster_listen` must be set.
     """
     directory, address = installation.identity, f"tls:{config.cluster_listen}"
-    if (directory / ROSTER).exists():
+    if (directory / MEMBERSHIP_FILE).exists():
         old = membership_of(installation)
         if all(listed.address != address for listed in old.members):
             signed = certificate_authority.sign(directory, old.with_address(config.node, address))
@@ -51,7 +51,9 @@ def create_cluster(installation: Installation, config: Config) -> None:
     )
     member = Member(config.node, address, config.zone, config.ring_region)
     membership = Membership(1, config.node, ()).with_member(member)
-    certificate_authority.store_membership(directory, certificate_authority.sign(directory, membership))
+    certificate_authority.store_membership(
+        directory, certificate_authority.sign(directory, membership)
+    )
 
 
 def rename_primary(installation: Installation, config: Config) -> None:
@@ -67,7 +69,9 @@ def rename_primary(installation: Installation, config: Config) -> None:
     certificate_authority.store_certificate(directory, certificate, authority_pem(directory))
     member = Member(config.node, listed.address, config.zone, listed.ring_region)
     membership = Membership(old.version + 1, config.node, (member,), old.removed)
-    certificate_authority.store_membership(directory, certificate_authority.sign(directory, membership))
+    certificate_authority.store_membership(
+        directory, certificate_authority.sign(directory, membership)
+    )
 
 
 def create_token(installation: Installation, now_us: int, valid_s: int = TOKEN_S) -> str:
@@ -90,7 +94,7 @@ def authority_pem(directory: Path) -> bytes:
 def membership_of(installation: Installation) -> Membership:
     """Return this node's membership list, or raise Refused if it is in no cluster."""
     try:
-        return decode_signed((installation.identity / ROSTER).read_bytes()).roster
+        return decode_signed((installation.identity / MEMBERSHIP_FILE).read_bytes()).roster
     except FileNotFoundError:
         raise Refused(
             "NoCluster",
@@ -266,7 +270,7 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
             certificate_authority.store_membership(
                 directory, signed
             )  # Store the list last, so that a retry after a crash repeats all the steps.
-    return Readdressed((directory / ROSTER).read_bytes(), encode_epoch(epoch))
+    return Readdressed((directory / MEMBERSHIP_FILE).read_bytes(), encode_epoch(epoch))
 
 
 def with_host_of(address: str, node: str) -> str:
@@ -303,7 +307,7 @@ def remove(
         membership = membership_of(installation)
         require_newest(membership, epoch)
         remaining = membership.without(name)
-        holding = () if epoch is None else holders(epoch, name)
+        holding = () if epoch is None else devices_with_data(epoch, name)
         goal = store.goal()
         incoming_devices = devices_of(goal.draft.devices, name) if goal is not None else ()
         if incoming_devices and not (holding or lost):
@@ -340,7 +344,7 @@ def remove(
     return staged
 
 
-def holders(epoch: Epoch, name: str) -> tuple[int, ...]:
+def devices_with_data(epoch: Epoch, name: str) -> tuple[int, ...]:
     """Return the IDs of a node's devices that hold any partition."""
     used: Counter[int] = Counter()
     for table in epoch.tables.values():

@@ -31,7 +31,7 @@ METRICS = "metrics"  # Name of the metrics port in a daemon's state.
 Read = Callable[[int], Awaitable[str]]
 
 
-async def exposition(port: int) -> str:
+async def fetch_exposition(port: int) -> str:
     """Fetch `/metrics` from a local process, raising Unavailable on failure."""
     reply = await Client(f"http://127.0.0.1:{port}").call("GET", "/metrics", timeout_s=TIMEOUT_S)
     if reply.status != 200:
@@ -39,7 +39,9 @@ async def exposition(port: int) -> str:
     return reply.body.decode("utf-8", "replace")
 
 
-async def scraped(states: Iterable[DaemonState], node: str, read: Read) -> list[ScrapedSample]:
+async def scrape_processes(
+    states: Iterable[DaemonState], node: str, read: Read
+) -> list[ScrapedSample]:
     """Return the samples of all processes, plus each one's `up` and restart count."""
     samples: list[ScrapedSample] = []
     for state in states:
@@ -67,7 +69,9 @@ async def scrape_forever(env: Env, installation: Installation) -> None:
             try:
                 raw = installation.state_file.read_bytes()
                 states = msgspec.json.decode(raw, type=list[DaemonState])
-                scrape = Scrape(env.wall_us() // 1000, await scraped(states, node, exposition))
+                scrape = Scrape(
+                    env.wall_us() // 1000, await scrape_processes(states, node, fetch_exposition)
+                )
                 reply = await link.call("POST", PATH + quote(node, safe=""), scrape)
                 if reply.status >= 300:
                     log.warning("process metrics were rejected with status %d", reply.status)

@@ -19,7 +19,7 @@ from core.installation import Installation
 from core.rpc import service_wire
 from core.rpc.frame import Frame
 from core.rpc.link import LOST, FrameServer, Link, ServerConnection
-from core.rpc.mtls import AUTHORITY, ROSTER, Trust
+from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE, Trust
 from noded import wire
 from noded.gossip import accept_membership
 from noded.shared_keys import SharedKeys
@@ -52,7 +52,7 @@ class NodeServer:
         self._keys = SharedKeys(installation)
         self._tasks: set[asyncio.Task[None]] = set()
         self._relays: set[asyncio.Task[None]] = set()
-        self._alone = asyncio.Lock()
+        self._operation_lock = asyncio.Lock()
         key = installation.secrets().cluster_key
         self._identity = Link(env, installation.api_socket, key)
         self._block = Link(env, installation.block_socket, key)
@@ -76,7 +76,7 @@ class NodeServer:
         return wire.NodeStatus(
             self._config.node,
             numbers[-1] if numbers else 0,
-            self._trust.roster().version,
+            self._trust.membership().version,
             self._store.throttle(),
             self._keys.digest(),
         )
@@ -89,7 +89,7 @@ class NodeServer:
             number = wire.decode(call.body, int)
             self._reply(connection, call, lambda: encode_epoch(self._store.load(number)))
         elif call.operation == wire.MEMBERSHIP:
-            path = self._trust.directory / ROSTER
+            path = self._trust.directory / MEMBERSHIP_FILE
             self._reply(connection, call, path.read_bytes)
         elif call.operation == wire.KEYS:
             self._reply(connection, call, lambda: wire.encode(self._keys.read()))
@@ -146,7 +146,7 @@ class NodeServer:
         try:
             frame = None
             if await link.wait_up(REQUEST_S):
-                frame = await link.ask(call.operation, call.device, relayed_head, call.body)
+                frame = await link.request(call.operation, call.device, relayed_head, call.body)
         finally:
             if link is not self._identity:
                 link.close()
@@ -161,7 +161,7 @@ class NodeServer:
             self._reply(connection, call, (self._trust.directory / AUTHORITY).read_bytes)
         elif call.operation == wire.JOIN and len(self._tasks) < JOINS_MAX:
             self._start(connection, call, lambda: self._join(call))
-        elif call.operation == wire.LIST and len(self._tasks) < JOINS_MAX:
+        elif call.operation == wire.PUSH_MEMBERSHIP and len(self._tasks) < JOINS_MAX:
             self._start(connection, call, lambda: self._accept_membership(call), anywhere=True)
         else:
             connection.reply(call, wire.BAD)
@@ -181,13 +181,17 @@ class NodeServer:
         """
 
         async def run_and_reply() -> None:
-            membership = self._trust.roster()
+            membership = self._trust.membership()
             primary_member = membership.member(membership.keeper)
-            if not anywhere and membership.keeper != self._config.node and primary_member is not None:
-                connection.reply(call, wire.ELSEWHERE, body=primary_member.address.encode())
+            if (
+                not anywhere
+                and membership.keeper != self._config.node
+                and primary_member is not None
+            ):
+                connection.reply(call, wire.REDIRECT, body=primary_member.address.encode())
                 return
             try:
-                async with self._alone:
+                async with self._operation_lock:
                     body = await self._env.offload(function)
             except RingstackError as error:
                 reply_error(connection, call, error)
@@ -233,9 +237,7 @@ class NodeServer:
 
         request = wire.decode(call.body, wire.JoinRequest)
         response = keeper.admit(self._installation, request, self._env.wall_us())
-        log.info(
-            "node %s has joined with %d devices", request.member.name, len(request.devices)
-        )
+        log.info("node %s has joined with %d devices", request.member.name, len(request.devices))
         return wire.encode(response)
 
 

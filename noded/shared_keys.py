@@ -36,10 +36,10 @@ class SharedKeys:
 
     def __init__(self, installation: Installation) -> None:
         self._root = installation.data / "keys"
-        self._seen: list[keyring.Stamp] | None = None
+        self._stamps: list[keyring.Stamp] | None = None
         self._digest = b""
         # Error messages for the kinds that currently cannot be read.
-        self._unread: dict[str, str] = {}
+        self._read_errors: dict[str, str] = {}
 
     def read(self) -> dict[str, dict[int, bytes]]:
         """Return the secrets by kind and number, omitting empty and unreadable kinds."""
@@ -48,11 +48,11 @@ class SharedKeys:
             try:
                 secrets = keyring.read(self._root / kind)
             except (Corrupt, OSError) as error:
-                if self._unread.get(kind) != str(error):
+                if self._read_errors.get(kind) != str(error):
                     log.error("%s keys are not exchanged with other nodes: %s", kind, error)
-                self._unread[kind] = str(error)
+                self._read_errors[kind] = str(error)
                 continue
-            self._unread.pop(kind, None)
+            self._read_errors.pop(kind, None)
             if secrets:
                 by_kind[kind] = secrets
         return by_kind
@@ -60,13 +60,13 @@ class SharedKeys:
     def digest(self) -> bytes:
         """Return a digest that reveals only whether two nodes have the same keys."""
         stamps = [keyring.stamp(self._root / kind) for kind in KINDS]
-        if stamps != self._seen or self._unread:  # Retry kinds that could not be read.
+        if stamps != self._stamps or self._read_errors:  # Retry kinds that could not be read.
             rows = [(kind, sorted(secrets.items())) for kind, secrets in self.read().items()]
             self._digest = hashlib.sha256(msgspec.msgpack.encode(rows)).digest()
-            self._seen = stamps
+            self._stamps = stamps
         return self._digest
 
-    def merge(self, remote: Mapping[str, Secrets], *, is_keeper: bool) -> list[str]:
+    def merge(self, remote: Mapping[str, Secrets], *, is_primary: bool) -> list[str]:
         """Merge another node's keys and return the kinds that changed.
 
         The other node is the primary, or any node if this one is the primary.
@@ -87,10 +87,10 @@ class SharedKeys:
             directory = self._root / kind
             with keyring.locked(directory):
                 local_keys = self.read().get(kind, {})
-                if kind in self._unread:
+                if kind in self._read_errors:
                     continue
                 merged = keyring_after_exchange(
-                    local_keys, remote_keys, ends=kind == TOKEN, is_keeper=is_keeper
+                    local_keys, remote_keys, ends=kind == TOKEN, is_primary=is_primary
                 )
                 if merged != local_keys:
                     keyring.replace(directory, merged)
@@ -99,15 +99,15 @@ class SharedKeys:
 
 
 def keyring_after_exchange(
-    local: Secrets, remote: Secrets, *, ends: bool, is_keeper: bool
+    local: Secrets, remote: Secrets, *, ends: bool, is_primary: bool
 ) -> Secrets:
     """Return a node's keyring after an exchange between it and the primary node.
 
-    `is_keeper` is true if the local node is the primary. `ends` is true for kinds whose old keys
+    `is_primary` is true if the local node is the primary. `ends` is true for kinds whose old keys
     expire, where only the primary's keys count.
     """
     local_secrets, remote_secrets = set(local.values()), set(remote.values())
-    if is_keeper:
+    if is_primary:
         return local if ends or remote_secrets <= local_secrets else merge_keyrings(local, remote)
     # Keep the local keys until the primary has merged them.
     return remote if ends or local_secrets <= remote_secrets else local

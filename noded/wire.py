@@ -1,7 +1,7 @@
 """Messages between node daemons, and between a node daemon and a joining node. Pure.
 
 They use the frames of `core.rpc.frame` with msgpack bodies. A peer without a certificate may call
-only `AUTHORITY`, `JOIN` and `LIST`.
+only `AUTHORITY`, `JOIN` and `PUSH_MEMBERSHIP`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ring.goal import Throttle
 
 OK = 0
 REFUSED = 1  # The body is an `ErrorReply`.
-ELSEWHERE = 2  # The body is the primary node's address.
+REDIRECT = 2  # The body is the primary node's address.
 BAD = 3
 
 STATUS = 1  # Returns a `NodeStatus` with the newest ring and list versions.
@@ -32,7 +32,7 @@ AUTHORITY = 16  # No certificate needed. Returns the authority's certificate.
 JOIN = 17
 # No certificate needed. Takes a signed list for a node whose own may be older. The signature
 # authenticates it.
-LIST = 18
+PUSH_MEMBERSHIP = 18
 
 T = TypeVar("T")
 

@@ -9,7 +9,7 @@ The register model and the simulator check these rules (see ARCHITECTURE.md):
 - A promise for a range applies to each of its names. It is given for a *series* of names that a
   writer will add, and only while none of them is stored. The writer may then store each with an
   *accept* alone.
-- A grant requires a ceiling above its clock to be on disk already (`needs_ceiling`).
+- A grant requires a ceiling above its clock to be on disk already (`required_ceiling`).
 - Requests with an older ballot stage than the range has seen are rejected as stale.
 
 The caller applies an accept only once its record is on stable storage, and delays other calls on
@@ -41,7 +41,7 @@ class Acceptor:
         blocking = max(self._promise_for(key), stored_ballot)
         if ballot <= blocking:
             return blocking
-        return self._below_floor(ballot)
+        return self._floor_blocker(ballot)
 
     def series_blocker(self, range_id: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
         """Return the ballot that blocks a series prepare, or None if it may be granted.
@@ -64,19 +64,19 @@ class Acceptor:
         blocking = max(self._promise_for(key), stored_ballot)
         if ballot < blocking:
             return blocking
-        return self._below_floor(ballot)
+        return self._floor_blocker(ballot)
 
-    def _below_floor(self, ballot: bytes) -> bytes | None:
+    def _floor_blocker(self, ballot: bytes) -> bytes | None:
         if clock_of(ballot) <= self.floor_us:
             return pack_ballot(stage_of(ballot), self.floor_us, 0xFFFFFFFF)
         return None
 
-    def needs_ceiling(self, ballot: bytes) -> int | None:
+    def required_ceiling(self, ballot: bytes) -> int | None:
         """Return the ceiling (µs) to sync before promising `ballot`, or None if covered."""
         clock_us = clock_of(ballot)
         return None if clock_us <= self.ceiling_us else clock_us + CEILING_AHEAD_US
 
-    def wants_ceiling(self, clock_us: int) -> int | None:
+    def advance_ceiling(self, clock_us: int) -> int | None:
         """Return a ceiling to sync in advance, so that promises need not wait for the disk.
 
         Return None if the current ceiling is far enough ahead.
@@ -85,7 +85,7 @@ class Acceptor:
             return None
         return clock_us + CEILING_AHEAD_US
 
-    def ceiling_synced(self, ceiling_us: int) -> None:
+    def on_ceiling_synced(self, ceiling_us: int) -> None:
         """Record that a ceiling is on disk."""
         self.ceiling_us = max(self.ceiling_us, ceiling_us)
 
@@ -101,11 +101,11 @@ class Acceptor:
                 old = self._promised.pop(old_key)
                 self.floor_us = max(self.floor_us, clock_of(old))
 
-    def accepting(self, key: bytes, ballot: bytes) -> None:
+    def begin_accept(self, key: bytes, ballot: bytes) -> None:
         """Record an accept in progress, which blocks lower ballots while it is written."""
         self._promised[key] = ballot
 
-    def stored(self, key: bytes, ballot: bytes) -> None:
+    def finish_accept(self, key: bytes, ballot: bytes) -> None:
         """Drop the promise for an accept that is on disk, since its record now holds it."""
         if self._promised.get(key, b"") <= ballot:
             self._promised.pop(key, None)

@@ -25,7 +25,7 @@ from objectd.index.rows import BlobRow, RegisterRow
 from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.record import LogPosition
-from objectd.log.segment_scanner import Scanned
+from objectd.log.segment_scanner import ScannedRecord
 
 log = logging.getLogger("ringstack.objectd")
 
@@ -43,7 +43,7 @@ DEVICE_LOST_ERRNOS = frozenset(  # Read errors that mean the device or its file 
 QUEUED_MAX = 10_000
 
 
-class Damage:
+class DamageTracker:
     """The known damage on one device."""
 
     def __init__(self, device: IndexedLog) -> None:
@@ -61,7 +61,7 @@ class Damage:
         self.begin_scrub: Callable[[float | None], None] | None = None
         self._reads_failed = 0
 
-    def piece(self, key: bytes, row: BlobRow) -> None:
+    def report_piece(self, key: bytes, row: BlobRow) -> None:
         """Mark the piece at `row` as corrupt. `key` is the blob ID and fragment."""
         blob, fragment = key[: wire.BLOB_ID_BYTES], key[-1]
         if row.bad or self._device.blob(blob, fragment) != row:
@@ -79,7 +79,7 @@ class Damage:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def register(self, range_id: bytes, name: bytes, row: RegisterRow) -> None:
+    def report_register(self, range_id: bytes, name: bytes, row: RegisterRow) -> None:
         """Mark a register's record as corrupt, so that only its ballot remains valid."""
         key = rows.register_key(range_id, name)
         value = self._device.index.get(key)
@@ -99,18 +99,18 @@ class Damage:
         self._device.count_register(range_id, name, row, bad)
         self.queue_register_repair(range_id, name)
 
-    def record(self, scanned: Scanned) -> None:
+    def report_record(self, scanned: ScannedRecord) -> None:
         """Handle a corrupt log record by marking its piece or register, if it is still live."""
         key, position = scanned.key, scanned.position
         if scanned.header.kind == records.BLOB:
             piece = self._device.blob(key[: wire.BLOB_ID_BYTES], key[-1])
             if piece is not None and piece.position == position:
-                self.piece(key, piece)
+                self.report_piece(key, piece)
         elif scanned.header.kind == records.REGISTER:
             range_id, name = key[: wire.RANGE_BYTES], key[wire.RANGE_BYTES :]
             row = self._device.register(range_id, name)
             if row is not None and row.position == position:
-                self.register(range_id, name, row)
+                self.report_register(range_id, name, row)
         elif scanned.header.kind != records.GROUP:
             # Rewrite the segment before more of it is lost.
             self.broken_segments.add(position.segment)
@@ -125,11 +125,11 @@ class Damage:
         """Remove a piece from the repair queue after it was rewritten or deleted."""
         self.pieces.pop(key, None)
 
-    def register_replaced(self, key: bytes) -> None:
+    def clear_register(self, key: bytes) -> None:
         """Remove a register from the repair queue after a valid record was written."""
         self.registers.pop(key, None)
 
-    def read_failed(self, error: OSError) -> bool:
+    def record_read_error(self, error: OSError) -> bool:
         """Record a read error, and return True if it is a bad sector on a working disk.
 
         The device is marked as failed after too many such errors, or if the disk is gone.
@@ -145,10 +145,10 @@ class Damage:
             self._device.log.failed = error
         return False
 
-    def report(self, limit: int) -> maintenance_wire.Damages:
+    def unrepaired(self, limit: int) -> maintenance_wire.Damages:
         """Return unrepaired damage, starting with the least recently reported items."""
         return maintenance_wire.Damages(
-            _rotated(self.pieces, limit), _rotated(self.registers, limit)
+            _take_and_rotate(self.pieces, limit), _take_and_rotate(self.registers, limit)
         )
 
     async def _quarantine(self, position: LogPosition) -> None:
@@ -157,13 +157,13 @@ class Damage:
             return
         try:
             raw = await device.log.read(position.segment, position.offset, position.length)
-            await device.env.offload(lambda: self._store(position, raw))
+            await device.env.offload(lambda: self._write_quarantine_file(position, raw))
         except (OSError, Corrupt) as error:
             log.warning(
                 "%s: failed to save a copy of the damaged record: %s", device.identity.name, error
             )
 
-    def _store(self, position: LogPosition, raw: bytes) -> None:
+    def _write_quarantine_file(self, position: LogPosition, raw: bytes) -> None:
         disk = self._device.disk
         disk.make_directory(DIRECTORY)
         existing = [name for name in disk.list_directory(DIRECTORY) if name.endswith(".record")]
@@ -172,7 +172,7 @@ class Damage:
         disk.write_file(f"{DIRECTORY}/{position.segment:08d}-{position.offset:010d}.record", raw)
 
 
-def _rotated(queue: dict[bytes, T], limit: int) -> list[T]:
+def _take_and_rotate(queue: dict[bytes, T], limit: int) -> list[T]:
     """Return the first `limit` values and move them to the end of the queue."""
     first = list(itertools.islice(queue.items(), limit))
     for key, value in first:

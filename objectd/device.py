@@ -26,7 +26,7 @@ from core.env import Buffer, Disk, Env
 from core.errors import Bug, Corrupt
 from objectd import wire
 from objectd.acceptor import Acceptor
-from objectd.damage import Damage
+from objectd.damage import DamageTracker
 from objectd.generation import Generation
 from objectd.identity import DeviceIdentity
 from objectd.index import rows
@@ -35,12 +35,12 @@ from objectd.index.interface import BAD_ROW, LOST_LOG, REBUILD_CODES, Index
 from objectd.index.register_row import apply_register
 from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
-from objectd.log.hints import Hinted, hint_path, read_hint
+from objectd.log.hints import HintedRecord, hint_path, read_hint
 from objectd.log.record import BlobHead, LogPosition, RegisterHead
 from objectd.log.segment_list import missing_regions
-from objectd.log.segment_scanner import Scanned, read_sidecar
+from objectd.log.segment_scanner import ScannedRecord, read_sidecar
 from objectd.reclaim import Reclaim
-from objectd.rpc.in_flight import while_counted
+from objectd.rpc.in_flight import track_in_flight
 from objectd.state import load_state, read_state, save_ring, save_state
 from ring.epoch import Epoch
 
@@ -55,7 +55,7 @@ FULL_RESERVE_BYTES = 64 * limits.MIB  # Reserved for tombstones, fences and comp
 # Below this much free space, dead data is reclaimed immediately.
 LOW_BYTES = 4 * FULL_RESERVE_BYTES
 # Deleted data is also reclaimed promptly when free space is below the live bytes divided by this.
-LOW_SHARE = 20
+LOW_SPACE_DIVISOR = 20
 # The index is not committed with less free space than this.
 INDEX_FREE_BYTES_MIN = 16 * limits.MIB
 SPACE_CHECK_BYTES = 2 * limits.MIB  # Bytes written between two checks of the free space.
@@ -71,7 +71,7 @@ class Device(IndexedLog):
         self.state_persisted = read_state(disk) == self.state
         super().__init__(env, disk, index, identity, self.state.log_key)
         self.log.on_failure = self._distrust_index
-        self.lost: list[LogPosition] = []  # Regions of the log whose contents are lost.
+        self.lost_regions: list[LogPosition] = []  # Regions of the log whose contents are lost.
         self._applied: tuple[int, int] | None = None
         self._committed = (0, 0)
         self._free_bytes = disk.free_bytes()
@@ -84,7 +84,7 @@ class Device(IndexedLog):
         self._broken = False
         # The index lacks a record that may already have been acknowledged.
         self.index_incomplete = False
-        self.damage = Damage(self)
+        self.damage = DamageTracker(self)
         self.release: Callable[[], None] | None = None
         # Background coroutine that runs while the device is open.
         self.background_task: Callable[[], Coroutine[None, None, None]] | None = None
@@ -93,7 +93,7 @@ class Device(IndexedLog):
         self.acceptor = Acceptor(self.state.doubt)
         try:
             self._recover(cut=True)
-            self.list_segments()
+            self.write_segment_list()
         except Exception as error:
             if isinstance(error, Corrupt) and error.code in REBUILD_CODES:
                 index.distrust()  # The next start rebuilds the index.
@@ -102,7 +102,7 @@ class Device(IndexedLog):
             raise
         self.acceptor = Acceptor(max(self._stored_ceiling_us, self.state.doubt))
 
-    def follow(self, epoch: Epoch) -> None:
+    def adopt_ring(self, epoch: Epoch) -> None:
         """Adopt a newer ring, storing it on the device before it is relied on.
 
         Raises:
@@ -172,8 +172,8 @@ class Device(IndexedLog):
             OSError: The disk failed.
         """
         self._recovering = True
-        self.lost.clear()
-        segment, offset = self._load()
+        self.lost_regions.clear()
+        segment, offset = self._load_index_metadata()
         if cut:
             self._detect_lost_segments(segment, offset)
             self.log.recover_tail(offset if segment == self.log.active else 0)
@@ -181,14 +181,16 @@ class Device(IndexedLog):
         for number in sizes:
             if number < segment:
                 continue
-            for scanned, body_prefix in self._segment_records(number, offset if number == segment else 0):
+            for scanned, body_prefix in self._segment_records(
+                number, offset if number == segment else 0
+            ):
                 self.replay(scanned, body_prefix)
         if any(live for number, live in self._segment_live.items() if number not in sizes):
             # The index may instead predate a compaction, but the two cases cannot be distinguished.
             self._require_rebuild()
-        for position in self.lost:
+        for position in self.lost_regions:
             log.error("%s: segment %d, byte %d: %d bytes are lost", self.identity.name, *position)
-        if self.lost:
+        if self.lost_regions:
             self.begin_doubt()
         self._recovering = self.rebuilding = False
         if cut:
@@ -203,9 +205,9 @@ class Device(IndexedLog):
             Corrupt: The index still refers to lost records.
         """
         sizes = self.log.sizes
-        self.lost += missing_regions(self.disk, sizes)
+        self.lost_regions += missing_regions(self.disk, sizes)
         is_short = segment > self.log.active or offset > sizes.get(segment, offset)
-        if (self.lost or is_short) and not self.rebuilding:
+        if (self.lost_regions or is_short) and not self.rebuilding:
             self._require_rebuild()
 
     def _require_rebuild(self) -> NoReturn:
@@ -213,14 +215,14 @@ class Device(IndexedLog):
         self.begin_doubt()
         raise Corrupt(LOST_LOG, "some of the log is missing; the index will be rebuilt")
 
-    def _load(self) -> tuple[int, int]:
+    def _load_index_metadata(self) -> tuple[int, int]:
         """Load the index's metadata and return the log position up to which it is complete.
 
         Raises:
             Corrupt: The index is damaged or belongs to another log.
         """
         # Earlier releases did not write this row.
-        if self.index.get(LOG_KEY) not in {None, self._log_row()}:
+        if self.index.get(LOG_KEY) not in {None, self._log_fingerprint()}:
             raise Corrupt(BAD_ROW, "the index belongs to another log; it will be rebuilt")
         self._ranges.invalidate()
         self._segments_dirty.clear()
@@ -243,10 +245,10 @@ class Device(IndexedLog):
         self._committed = (segment, offset)
         return segment, offset
 
-    def _log_row(self) -> bytes:
+    def _log_fingerprint(self) -> bytes:
         return rows.pack_number(xxhash.xxh3_64_intdigest(self.state.log_key))
 
-    def _segment_records(self, number: int, offset: int) -> Iterator[Hinted]:
+    def _segment_records(self, number: int, offset: int) -> Iterator[HintedRecord]:
         """Yield the records of a segment, from its hint file if that is usable."""
         if not offset and number != self.log.active:
             data = read_sidecar(self.disk, hint_path(number))
@@ -254,10 +256,10 @@ class Device(IndexedLog):
             if hinted is not None:
                 yield from hinted
                 return
-        for scanned in self.log.scan(number, offset, self.lost.append):
+        for scanned in self.log.scan(number, offset, self.lost_regions.append):
             yield scanned, None
 
-    def replay(self, scanned: Scanned, body_prefix: bytes | None = None) -> None:
+    def replay(self, scanned: ScannedRecord, body_prefix: bytes | None = None) -> None:
         """Apply one log record. The caller may pass a register's summary and meta from a hint."""
         self.recovered_records += 1
         body = body_prefix or b""
@@ -272,12 +274,12 @@ class Device(IndexedLog):
         self.apply(scanned, body)
         self._applied = None
 
-    def _log_arguments(self, scanned: Scanned) -> tuple[str, int]:
+    def _log_arguments(self, scanned: ScannedRecord) -> tuple[str, int]:
         return self.identity.name, scanned.position.segment
 
     # -- Applying records to the index ------------------------------------------------------------
 
-    def apply(self, scanned: Scanned, body: bytes) -> None:
+    def apply(self, scanned: ScannedRecord, body: bytes) -> None:
         """Update the index for a durable record.
 
         For a register, `body` starts with the summary and meta. If an expected body is empty, it
@@ -311,7 +313,7 @@ class Device(IndexedLog):
         if self._uncommitted % COMMIT_RECORDS == 0:
             self.commit_index()
 
-    def _apply_fence(self, scanned: Scanned) -> None:
+    def _apply_fence(self, scanned: ScannedRecord) -> None:
         stats = self.stats(scanned.key)
         stage = int.from_bytes(scanned.head, "big")
         self._ranges.put(scanned.key, stats._replace(stage=max(stats.stage, stage)))
@@ -336,7 +338,7 @@ class Device(IndexedLog):
             self._uncommitted = 0
             self._committed = self._applied_position()
         except Corrupt as error:
-            self.index_is_bad(error)
+            self.on_index_corrupt(error)
         except OSError as error:
             log.warning("%s: the index could not be committed: %s", self.identity.name, error)
             self._recover_or_stop()
@@ -350,7 +352,7 @@ class Device(IndexedLog):
         self._segments_dirty.clear()
         counts = struct.pack(">QQ", self.blob_count, self.register_count)
         self.index.put(COUNTS_KEY, rows.with_sum(counts))
-        self.index.put(LOG_KEY, self._log_row())
+        self.index.put(LOG_KEY, self._log_fingerprint())
         self.index.put(CEILING_KEY, rows.pack_number(self._stored_ceiling_us))
         self.index.put(POSITION_KEY, rows.with_sum(_POSITION.pack(*self._applied_position())))
 
@@ -374,7 +376,7 @@ class Device(IndexedLog):
         self._broken = True
         self.log.failed = OSError(errno.EIO, "the index has diverged from the log")
 
-    def index_is_bad(self, error: Corrupt) -> None:
+    def on_index_corrupt(self, error: Corrupt) -> None:
         """Handle index corruption by stopping the device, which is reopened and rebuilt."""
         if not self._broken:
             log.error("%s: %s", self.identity.name, error.message)
@@ -442,11 +444,11 @@ class Device(IndexedLog):
                 return
             header = records.RecordHeader(kind, len(key), len(head), body_bytes, wall_us, b"")
             body_prefix = bytes(body[0]) if body and kind == records.REGISTER else b""
-            done(self._apply_written(Scanned(result, header, key, head), body_prefix))
+            done(self._apply_written(ScannedRecord(result, header, key, head), body_prefix))
 
         self.log.append(prefix, body, appended, durable, alone=alone)
 
-    def _apply_written(self, scanned: Scanned, body: bytes) -> OSError | None:
+    def _apply_written(self, scanned: ScannedRecord, body: bytes) -> OSError | None:
         """Apply a newly durable record, and return an error if it cannot be indexed.
 
         After an error, the device accepts no more writes and never commits the index, whose
@@ -459,7 +461,7 @@ class Device(IndexedLog):
             self.apply(scanned, body)
         except Corrupt as error:
             self.index_incomplete = True
-            self.index_is_bad(error)
+            self.on_index_corrupt(error)
             return self.log.failed
         except Exception:
             log.exception("%s: a record could not be indexed", self.identity.name)
@@ -472,7 +474,7 @@ class Device(IndexedLog):
 
     def rewrite(
         self,
-        scanned: Scanned,
+        scanned: ScannedRecord,
         raw: bytes,
         body: bytes,
         done: Callable[[OSError | None], None],
@@ -516,7 +518,7 @@ class Device(IndexedLog):
         """Write a blob piece durably."""
         stamp = max(call.stamp, self.generation.number)
         head = records.encode_head(BlobHead(call.owner, call.total, call.sums, call.policy, stamp))
-        on_written = while_counted(self._incoming, (call.blob,), done)
+        on_written = track_in_flight(self._incoming, (call.blob,), done)
         self.write(records.BLOB, call.blob + bytes((call.fragment,)), head, (body,), on_written)
 
     def write_drop(
@@ -528,7 +530,7 @@ class Device(IndexedLog):
     ) -> None:
         """Delete the copies of blobs before `limit`, which defaults to the new record."""
         # A rewritten drop has an old limit, so it does not affect new appends.
-        written = while_counted(self._dropping, blobs, done) if limit is None else done
+        written = track_in_flight(self._dropping, blobs, done) if limit is None else done
         key = b"" if limit is None else records.encode_drop_limit(limit)
         self.write(records.DROP, key, b"".join(blobs), (), written)
 
@@ -540,7 +542,7 @@ class Device(IndexedLog):
         limit: LogPosition | None = None,
     ) -> None:
         """Delete pieces (blob ID and fragment), as `write_drop` deletes blobs."""
-        written = while_counted(self._dropping, pieces, done) if limit is None else done
+        written = track_in_flight(self._dropping, pieces, done) if limit is None else done
         key = b"" if limit is None else records.encode_drop_limit(limit)
         self.write(records.DROP_PIECES, key, b"".join(pieces), (), written)
 
@@ -567,7 +569,7 @@ class Device(IndexedLog):
             scrub_rounds=self.damage.scrub_rounds,
             doubt=self.state.doubt,
             low=self.log.failed is None  # The free space of a failed disk is unknown.
-            and self._free_bytes < max(LOW_BYTES, self.live_bytes // LOW_SHARE),
+            and self._free_bytes < max(LOW_BYTES, self.live_bytes // LOW_SPACE_DIVISOR),
             file_system=self.disk.file_system(),
         )
 

@@ -23,7 +23,7 @@ from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
-from objectd.log.segment_scanner import Scanned
+from objectd.log.segment_scanner import ScannedRecord
 
 Done = Callable[[OSError | None], None]
 STATE_KEY = rows.META_TABLE + b"generation"
@@ -56,7 +56,7 @@ class Generation:
         self.started_us = 0
         # True if the table of replaced records is complete since the generation rose.
         self.complete = False
-        self._replaced = 0
+        self._replaced_count = 0
         # Segments that hold replaced records whose meta is only in the log.
         self.pinned_segments: set[int] = set()
 
@@ -64,17 +64,17 @@ class Generation:
         """Load the generation state from the index."""
         value = self._device.index.get(STATE_KEY)
         state = (0, 0, 0, False) if value is None else _STATE.unpack(rows.without_sum(value))
-        self.number, self.started_us, self._replaced, self.complete = state
+        self.number, self.started_us, self._replaced_count, self.complete = state
         self.effective = max(self.effective, self.number)
         self.pinned_segments.clear()
         if self.complete:
-            for _, row in self.replaced(b""):
+            for _, row in self.replaced_records(b""):
                 assert row is not None
                 self._pin_segment(row)
 
     # -- Log records ------------------------------------------------------------------------------
 
-    def apply(self, scanned: Scanned) -> None:
+    def apply(self, scanned: ScannedRecord) -> None:
         """Apply a generation record.
 
         During a rebuild, the replaced records cannot be recovered, so the table is marked as
@@ -86,11 +86,11 @@ class Generation:
         self.number, self.started_us = number, scanned.header.wall_us
         self.effective = max(self.effective, number)
         self.complete = not self._device.rebuilding
-        self._replaced = 0
+        self._replaced_count = 0
         self.pinned_segments.clear()
-        self._store()
+        self._save_state()
 
-    def apply_touch(self, scanned: Scanned) -> None:
+    def apply_touch(self, scanned: ScannedRecord) -> None:
         """Apply a touch record, which raises the generation stamp of blobs' pieces."""
         stamp = int.from_bytes(scanned.key, "big")
         device = self._device
@@ -99,25 +99,25 @@ class Generation:
                 if row.stamp < stamp:
                     device.index.put(key, rows.pack_blob(row._replace(stamp=stamp)))
 
-    def replacing(self, old: RegisterRow) -> None:
+    def save_replaced(self, old: RegisterRow) -> None:
         """Save a replaced or deleted record for the current pass, if it references blobs."""
         if not (self.complete and old.flags & wire.HAS_BLOBS):
             return
-        if self._replaced == REPLACED_MAX:
-            self.end(self.number)
+        if self._replaced_count == REPLACED_MAX:
+            self.end_pass(self.number)
             return
-        key = _replaced_key(self.number, self._replaced)
+        key = _replaced_key(self.number, self._replaced_count)
         self._device.index.put(key, rows.pack_register(old))
-        self._replaced += 1
+        self._replaced_count += 1
         self._pin_segment(old)
-        self._store()
+        self._save_state()
 
     def _pin_segment(self, row: RegisterRow) -> None:
         if not row.meta and row.meta_bytes:
             self.pinned_segments.add(row.position.segment)
 
-    def _store(self) -> None:
-        state = _STATE.pack(self.number, self.started_us, self._replaced, self.complete)
+    def _save_state(self) -> None:
+        state = _STATE.pack(self.number, self.started_us, self._replaced_count, self.complete)
         self._device.index.put(STATE_KEY, rows.with_sum(state))
 
     # -- Sweep passes -----------------------------------------------------------------------------
@@ -139,12 +139,12 @@ class Generation:
 
         self._device.write(records.GENERATION, b"", number.to_bytes(4, "big"), (), written)
 
-    def end(self, number: int) -> None:
+    def end_pass(self, number: int) -> None:
         """End the pass of generation `number`, whether or not it completed."""
         if number == self.number and self.complete:
             self.complete = False
             self.pinned_segments.clear()
-            self._store()
+            self._save_state()
 
     def purge(self) -> None:
         """Delete a batch of replaced-record rows from passes that have ended."""
@@ -162,14 +162,14 @@ class Generation:
         for key in obsolete_keys:
             index.delete(key)
 
-    def current(self, after: bytes) -> Iterator[ReferenceRow]:
+    def current_records(self, after: bytes) -> Iterator[ReferenceRow]:
         """Yield the current registers in key order, starting after `after`."""
         start = rows.REGISTER_TABLE + after + (b"\0" if after else b"")
         for key, value in self._device.index.scan(start, rows.after_table(rows.REGISTER_TABLE)):
             has_blobs = rows.peek_flags(value) & wire.HAS_BLOBS
             yield ReferenceRow(key[1:], rows.unpack_register(value) if has_blobs else None)
 
-    def replaced(self, after: bytes) -> Iterator[ReferenceRow]:
+    def replaced_records(self, after: bytes) -> Iterator[ReferenceRow]:
         """Yield the records replaced since the generation rose, starting after `after`."""
         first = _replaced_key(self.number, 0)
         start = rows.REPLACED_TABLE + after + b"\0" if after else first
@@ -201,7 +201,7 @@ class Generation:
             pieces = [
                 row
                 for key, row in device.pieces(blob)
-                if not device.dropping(key[rows.PARTITIONED_BYTES :])
+                if not device.is_dropping(key[rows.PARTITIONED_BYTES :])
             ]
             stamps.append(self.number if pieces else None)
             if any(row.stamp < self.number for row in pieces):
@@ -230,7 +230,7 @@ class Generation:
             blob
             for blob in blobs
             if blob not in self._touching
-            and not device.incoming(blob)
+            and not device.is_incoming(blob)
             and all(row.stamp < below for _, row in device.pieces(blob))
         ]
 

@@ -24,7 +24,7 @@ from objectd.log.hints import hint_path
 from objectd.log.record import LogPosition
 from objectd.log.segment_list import PATH as LIST_PATH
 from objectd.log.segment_list import write_list
-from objectd.log.segment_scanner import Scanned
+from objectd.log.segment_scanner import ScannedRecord
 from objectd.log.writer import Log
 
 
@@ -52,14 +52,14 @@ class IndexedLog(ABC):
         self._dropping: Counter[bytes] = Counter()
         self._incoming: Counter[bytes] = Counter()
         self.rebuilding = False
-        self.unhinted: set[int] = set()  # Sealed segments already checked for a hint file.
+        self.hint_checked: set[int] = set()  # Sealed segments already checked for a hint file.
         # Segments that cannot be compacted, with their live bytes.
         self.stuck_segments: dict[int, int] = {}
         # By segment, the bytes of state that compaction carried into it, and the time before which
         # it is not rechecked.
-        self.carried: dict[int, tuple[int, float]] = {}
+        self.carried_state: dict[int, tuple[int, float]] = {}
         # Live bytes of each segment when its dead blobs were last punched out.
-        self.punched: dict[int, int] = {}
+        self.live_at_last_punch: dict[int, int] = {}
 
     @abstractmethod
     def write(
@@ -96,7 +96,7 @@ class IndexedLog(ABC):
         value = self.index.get(self.blob_key(blob, fragment))
         return None if value is None else rows.unpack_blob(value)
 
-    def points_to(self, scanned: Scanned) -> bool:
+    def points_to(self, scanned: ScannedRecord) -> bool:
         """Return True if the index references this log record for its register or blob."""
         key = scanned.key
         row: RegisterRow | BlobRow | None = None
@@ -112,23 +112,23 @@ class IndexedLog(ABC):
         entries = self.index.scan(prefix, prefix + b"\xff\xff")
         return [(key, rows.unpack_blob(value)) for key, value in entries]
 
-    def dropping(self, piece: bytes) -> bool:
+    def is_dropping(self, piece: bytes) -> bool:
         """Return True if a drop of this piece is being written.
 
         A record appended now would follow that drop.
         """
         return piece in self._dropping or piece[: wire.BLOB_ID_BYTES] in self._dropping
 
-    def has_good(self, blob: bytes, fragment: int) -> bool:
+    def has_intact_piece(self, blob: bytes, fragment: int) -> bool:
         """Return True if a piece is stored and is not marked as corrupt."""
         row = self.blob(blob, fragment)
         return row is not None and not row.bad
 
-    def has_any(self, blob: bytes) -> bool:
+    def has_any_piece(self, blob: bytes) -> bool:
         """Return True if any fragment of a blob is stored or being written."""
         return blob in self._incoming or bool(self.pieces(blob))
 
-    def incoming(self, blob: bytes) -> bool:
+    def is_incoming(self, blob: bytes) -> bool:
         """Return True if a piece of this blob is being written."""
         return blob in self._incoming
 
@@ -163,7 +163,7 @@ class IndexedLog(ABC):
                 digest ^= int.from_bytes(row_digest, "big")
                 count += sign * bool(row.flags & wire.LIVE)
                 if row.flags & (wire.LIVE | wire.HIDDEN):
-                    size = (size + sign * row.size) % rows.SIZES
+                    size = (size + sign * row.size) % rows.SIZE_MODULUS
         top = stats.top if new is None or new.ballot < stats.top else new.ballot
         stored_count = stats.stored_count + (old is None) - (new is None)
         new_stats = StatsRow(
@@ -193,11 +193,11 @@ class IndexedLog(ABC):
     def remove_segment(self, number: int) -> None:
         """Delete a sealed segment that the index no longer references."""
         self._segment_live.pop(number, None)
-        self.punched.pop(number, None)
-        self.carried.pop(number, None)
+        self.live_at_last_punch.pop(number, None)
+        self.carried_state.pop(number, None)
         self._segments_dirty.discard(number)
         self.index.delete(rows.segment_key(number))
-        self.unhinted.discard(number)
+        self.hint_checked.discard(number)
         self.disk.remove(hint_path(number))
         self.log.remove(number)
 
@@ -206,7 +206,7 @@ class IndexedLog(ABC):
         """The total size of all live records in bytes."""
         return sum(self._segment_live.values())
 
-    def list_segments(self, *, without: int = 0) -> None:
+    def write_segment_list(self, *, without: int = 0) -> None:
         """Write the list of existing segments, or raise OSError.
 
         `without` names a segment to omit because it is about to be deleted.

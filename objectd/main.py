@@ -43,11 +43,11 @@ from ring.store import RingStore
 
 log = logging.getLogger("ringstack.objectd")
 
-COMMIT_S = 1.0
+COMMIT_INTERVAL_S = 1.0
 LOCK_WAIT_S = 15.0  # A stopping process may still be writing its last group.
-LOCK_TRY_S = 0.05
+LOCK_RETRY_S = 0.05
 OPEN_RETRY_S = (2.0, 5.0, 10.0, 30.0)
-FOLLOW_S = 1.0
+RING_POLL_S = 1.0
 
 
 async def lock_device(path: Path, wait_s: float = LOCK_WAIT_S) -> int:
@@ -66,10 +66,10 @@ async def lock_device(path: Path, wait_s: float = LOCK_WAIT_S) -> int:
             if asyncio.get_running_loop().time() >= deadline:
                 os.close(fd)
                 raise Conflict("DeviceLocked", f"{path} is in use by another process") from None
-        await asyncio.sleep(LOCK_TRY_S)
+        await asyncio.sleep(LOCK_RETRY_S)
 
 
-def lost_device(path: Path, expected: DeviceIdentity) -> Corrupt:
+def lost_device_error(path: Path, expected: DeviceIdentity) -> Corrupt:
     """Return the error, with recovery instructions, for a missing device."""
     condition = "is empty" if path.is_dir() else "does not exist"
     return Corrupt(
@@ -94,7 +94,7 @@ def check_identity(path: Path, expected: DeviceIdentity, usage_marker: Path) -> 
         if (path / "log").exists():
             raise Corrupt("NoIdentity", f"{path} has data but no {IDENTITY}: is it the right disk?")
         if usage_marker.exists():
-            raise lost_device(path, expected)
+            raise lost_device_error(path, expected)
         delete_markers(usage_marker)
         write_identity(path, expected)
     actual = read_identity(path)
@@ -123,19 +123,21 @@ def create_device_directory(path: Path, identity: DeviceIdentity, usage_marker: 
         OSError: The directory cannot be created.
     """
     if usage_marker.exists() and not path.is_dir():
-        raise lost_device(path, identity)
+        raise lost_device_error(path, identity)
     make_directory(path)
 
 
 def check_device_path(installation: Installation, path: Path) -> None:
     """Raise Corrupt if `path` holds no device and is not suitable for a new one."""
     allowed_files = ("lock", f".{IDENTITY}.*")
-    if not (path / IDENTITY).exists() and not installation.takes_device(path, allowed_files):
+    if not (path / IDENTITY).exists() and not installation.accepts_device(path, allowed_files):
         text = f"there is no empty directory for a device at {path}: create one, or mount a disk"
         raise Corrupt("NoDevice", text)
 
 
-async def _recovered(env: Env, disk: Disk, index: LmdbIndex, identity: DeviceIdentity) -> Device:
+async def _recover_device(
+    env: Env, disk: Disk, index: LmdbIndex, identity: DeviceIdentity
+) -> Device:
     """Open and recover the device on a disk in a thread.
 
     Reading a long log takes minutes, and other devices are served meanwhile. Raises Corrupt or
@@ -171,7 +173,7 @@ async def open_device(
         disk = RealDisk(path, alone)
         read_state(disk)  # Fail before modifying a device that a newer release wrote.
         check_identity(path, identity, usage_marker)
-        device = await _recovered(env, disk, LmdbIndex(path / "index"), identity)
+        device = await _recover_device(env, disk, LmdbIndex(path / "index"), identity)
         device.release = partial(os.close, lock)
     # Keep the lock if the process is exiting, because a thread may still be using the device.
     except Exception:
@@ -219,21 +221,21 @@ class DeviceOpener:
         self._on_removed = on_left
         self.opened: list[Device] = []
 
-    async def first(
+    async def open_all(
         self, ring_devices: Sequence[RingDevice], settings: Settings
     ) -> list[RingDevice]:
         """Try to open each device once, and return the devices that failed."""
         results = await asyncio.gather(*(self._open(device, settings) for device in ring_devices))
         return [device for device, opened in zip(ring_devices, results, strict=True) if not opened]
 
-    async def follow(self, name: str) -> None:
+    async def watch_ring(self, name: str) -> None:
         """Open devices assigned by newer rings, and periodically retry failed ones."""
         store = RingStore(self._installation.ring)
         number = 0
         attempt, waited_s = 0, 0.0
         while True:
-            await asyncio.sleep(FOLLOW_S)
-            waited_s += FOLLOW_S
+            await asyncio.sleep(RING_POLL_S)
+            waited_s += RING_POLL_S
             try:
                 newest = max(store.numbers(), default=0)
                 retry_s = OPEN_RETRY_S[min(attempt, len(OPEN_RETRY_S) - 1)]
@@ -256,8 +258,9 @@ class DeviceOpener:
             if device.identity.device not in ids and device.state.epoch <= epoch.number:
                 self._on_removed(device)
         open_ids = {device.identity.device for device in self.opened}
-        await self.first(
-            [ring_device for ring_device in assigned if ring_device.id not in open_ids], epoch.settings
+        await self.open_all(
+            [ring_device for ring_device in assigned if ring_device.id not in open_ids],
+            epoch.settings,
         )
 
     async def _open(self, device: RingDevice, settings: Settings) -> bool:
@@ -294,7 +297,7 @@ class DeviceOpener:
     def _has_single_device(self) -> bool:
         return len(self.opened) < 2
 
-    async def usable(self, device: Device) -> bool:
+    async def is_usable(self, device: Device) -> bool:
         """Return True if a failed device is mounted again and accepts writes."""
         epoch = RingStore(self._installation.ring).current()
         matches = (
@@ -336,7 +339,7 @@ async def commit_periodically(devices: list[Device]) -> None:
     When a device is idle, close the last group of its log.
     """
     while True:
-        await asyncio.sleep(COMMIT_S)
+        await asyncio.sleep(COMMIT_INTERVAL_S)
         for device in devices:
             try:
                 # Skip a stalled disk, so that the other devices are still served.
@@ -365,15 +368,15 @@ async def serve(data: Path, name: str) -> None:
     server = ObjectServer(env, secrets.cluster_key, {}, placement, trust=trust)
 
     def begin(device: Device) -> None:
-        maintenance.begin(device)
+        maintenance.add_device(device)
 
     def leave(device: Device) -> None:
-        maintenance.leave(device)
+        maintenance.remove_device(device)
 
     opener = DeviceOpener(env, installation, begin, leave)
-    maintenance = DeviceMaintenance(server, opener.opened, opener.usable)
+    maintenance = DeviceMaintenance(server, opener.opened, opener.is_usable)
     assigned = served_by(epoch.devices, config.node, name)
-    await opener.first(assigned, epoch.settings)
+    await opener.open_all(assigned, epoch.settings)
     socket_address = installation.socket(name)
     await server.frames.listen(socket_address)
     for address in sorted({device.address for device in assigned} - {socket_address}):
@@ -381,7 +384,7 @@ async def serve(data: Path, name: str) -> None:
             await server.frames.listen(address)
     port = await daemon.serve_metrics(Metrics(lambda: gauges(server)))
     tasks = [
-        asyncio.create_task(opener.follow(name)),
+        asyncio.create_task(opener.watch_ring(name)),
         asyncio.create_task(commit_periodically(opener.opened)),
         asyncio.create_task(compact.run_forever(opener.opened)),
     ]

@@ -27,8 +27,8 @@ class Placement:
     def __init__(self, epoch: Epoch, persist: PersistEpoch, *, least: int = 0) -> None:
         self.epoch = epoch
         self._persist = persist
-        self._least = least
-        self._since: dict[bytes, int] = {}
+        self._min_epoch = least
+        self._config_by_range: dict[bytes, int] = {}
 
     def install(self, epoch: Epoch) -> bool:
         """Store and activate a newer epoch. Return False if it is not newer."""
@@ -36,21 +36,21 @@ class Placement:
             return False
         self._persist(epoch)
         self.epoch = epoch
-        self._since.clear()
+        self._config_by_range.clear()
         return True
 
     def rejection_status(self, range_id: bytes, config: int) -> int | None:
         """Return the error status for a call to replica set `config`, or None if valid."""
         if config == wire.ANY_CONFIG:
             return None
-        if self.epoch.number < self._least:
+        if self.epoch.number < self._min_epoch:
             return wire.NEW_RING
-        since = self._since.get(range_id)
+        since = self._config_by_range.get(range_id)
         if since is None:
             since = self.epoch.since[self.epoch.partition(range_id)]
-            if len(self._since) >= CACHED_MAX:
-                self._since.clear()
-            self._since[range_id] = since
+            if len(self._config_by_range) >= CACHED_MAX:
+                self._config_by_range.clear()
+            self._config_by_range[range_id] = since
         if config == since:
             return None
         return wire.OLD_RING if config < since else wire.NEW_RING

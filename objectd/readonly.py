@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from core.env import Buffer
-from core.real import settle
+from core.real import flush_and_evict
 
 
 class ReadOnlyFile:
@@ -54,10 +54,10 @@ class ReadOnlyFile:
         length = min(length, self._size - offset)
         return os.pread(self._fd, length, offset) if length > 0 else b""
 
-    def settle(self, offset: int) -> None:
+    def flush_and_evict(self, offset: int) -> None:
         """Discard cached pages left by a failed write of a process that has exited."""
         if self._fd >= 0:
-            settle(self._fd, offset)
+            flush_and_evict(self._fd, offset)
 
     async def punch(self, holes: Sequence[tuple[int, int]]) -> bool:
         """Return False, because holes cannot be punched."""
@@ -67,7 +67,7 @@ class ReadOnlyFile:
     async def seal(self) -> None:
         """Do nothing, because the file is read-only."""
 
-    def named(self) -> bool:
+    def is_at_path(self) -> bool:
         """Return True, because read-only callers never rely on this check."""
         return True
 
@@ -136,7 +136,7 @@ class ReadOnlyDisk:
         """Return "", because capacity is not totalled for read-only disks."""
         return ""
 
-    def set_aside(self) -> int:
+    def reserve_space(self) -> int:
         """Return 0, because no space is reserved for writes."""
         return 0
 

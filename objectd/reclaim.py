@@ -15,15 +15,15 @@ from collections.abc import Callable, Sequence
 
 from core.ballot import ZERO, stage_of
 from objectd import maintenance_wire, wire
-from objectd.damage import Damage
+from objectd.damage import DamageTracker
 from objectd.generation import Generation
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.record import LogPosition
-from objectd.log.segment_scanner import Scanned
-from objectd.rpc.in_flight import while_counted
+from objectd.log.segment_scanner import ScannedRecord
+from objectd.rpc.in_flight import track_in_flight
 
 Done = Callable[[OSError | None], None]
 Name = tuple[bytes, bytes]  # A name and its ballot.
@@ -33,7 +33,7 @@ SCANNED_MAX = 5000  # Maximum rows scanned per page of tombstones.
 class Reclaim:
     """The range floors and tombstone removal of one device."""
 
-    def __init__(self, device: IndexedLog, generation: Generation, damage: Damage) -> None:
+    def __init__(self, device: IndexedLog, generation: Generation, damage: DamageTracker) -> None:
         self._device = device
         self._generation = generation
         self._damage = damage
@@ -42,7 +42,7 @@ class Reclaim:
 
     # -- Applying log records ---------------------------------------------------------------------
 
-    def apply_floor(self, scanned: Scanned) -> None:
+    def apply_floor(self, scanned: ScannedRecord) -> None:
         """Apply a FLOOR record.
 
         A floor also acts as a fence, because its ballot was promised at its stage.
@@ -58,7 +58,7 @@ class Reclaim:
             ),
         )
 
-    def apply_forget(self, scanned: Scanned) -> None:
+    def apply_forget(self, scanned: ScannedRecord) -> None:
         """Remove each listed name, unless its row has a newer ballot or later position.
 
         An older segment may still hold an older record of the name, so matching only the tombstone
@@ -78,11 +78,11 @@ class Reclaim:
         device.index.delete(key)
         if row.expires_s:
             device.index.delete(rows.expiry_key(row.expires_s, range_id, name))
-        self._generation.replacing(row)
+        self._generation.save_replaced(row)
         device.register_count -= 1
         device.account_segment(row.position, -1)
         device.count_register(range_id, name, row, None)
-        self._damage.register_replaced(key)
+        self._damage.clear_register(key)
 
     # -- Writing ----------------------------------------------------------------------------------
 
@@ -120,10 +120,10 @@ class Reclaim:
         # A rewritten record does not affect records that are appended now.
         keys = [range_id + name for name, _ in names] if limit is None else []
         self._device.write(
-            records.FORGET, key, head, (), while_counted(self._forgetting, keys, done)
+            records.FORGET, key, head, (), track_in_flight(self._forgetting, keys, done)
         )
 
-    def forgetting(self, key: bytes) -> bool:
+    def is_forgetting(self, key: bytes) -> bool:
         """Return True if a FORGET record for `key` (range ID plus name) is in flight.
 
         A copy appended by compaction now would land after that record.
@@ -135,14 +135,14 @@ class Reclaim:
     def reclaimable(self, range_id: bytes, names: Sequence[Name]) -> list[Name]:
         """Return the names held as tombstones at exactly their ballot, up to the floor."""
         floor = self._device.stats(range_id).floor
-        tombstone_flags = self.holds(range_id, names)
+        tombstone_flags = self.holds_tombstones(range_id, names)
         return [
             name
             for name, is_tombstone in zip(names, tombstone_flags, strict=True)
             if is_tombstone and name[1] <= floor
         ]
 
-    def holds(self, range_id: bytes, names: Sequence[Name]) -> list[bool]:
+    def holds_tombstones(self, range_id: bytes, names: Sequence[Name]) -> list[bool]:
         """Return, for each name, whether it is a tombstone at exactly that ballot."""
         tombstone_flags = []
         for name, ballot in names:

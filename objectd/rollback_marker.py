@@ -49,7 +49,7 @@ def marker_values(device: Device) -> MarkerValues:
     return MarkerValues(*device.log.synced, device.acceptor.ceiling_us, disk)
 
 
-def doubt_older_copy(device: Device, opened: int, recorded: MarkerValues) -> None:
+def detect_rollback(device: Device, opened: int, recorded: MarkerValues) -> None:
     """Make a newly opened device resynchronise if it is behind its markers.
 
     `opened` is the recorded number of times that the device was opened. An opening that the device
@@ -83,8 +83,8 @@ class RollbackMarker:
 
     def __init__(self, device: Device, usage_marker: Path) -> None:
         self._device = device
-        self._opened = usage_marker.with_suffix(".opened")
-        self._synced = usage_marker.with_suffix(".synced")
+        self._opened_path = usage_marker.with_suffix(".opened")
+        self._synced_path = usage_marker.with_suffix(".synced")
         self._written: dict[Path, bytes] = {}
 
     def check(self) -> None:
@@ -93,7 +93,7 @@ class RollbackMarker:
         Raises:
             OSError: A write failed.
         """
-        doubt_older_copy(self._device, self._count(), self._read())
+        detect_rollback(self._device, self._read_open_count(), self._read())
         self.store()
 
     def store(self) -> None:
@@ -102,8 +102,8 @@ class RollbackMarker:
 
     def _persist(self, recorded: MarkerValues) -> None:
         if self._device.state_persisted:
-            self._write(self._opened, b"%d" % self._device.state.opened)
-        self._write(self._synced, with_sum(msgspec.json.encode(recorded)))
+            self._write(self._opened_path, b"%d" % self._device.state.opened)
+        self._write(self._synced_path, with_sum(msgspec.json.encode(recorded)))
 
     async def run(self) -> None:
         """Update the markers periodically while the device is open."""
@@ -121,14 +121,14 @@ class RollbackMarker:
                     error,
                 )
 
-    def _count(self) -> int:
+    def _read_open_count(self) -> int:
         with contextlib.suppress(OSError, ValueError):
-            return int(self._opened.read_text())
+            return int(self._opened_path.read_text())
         return 0
 
     def _read(self) -> MarkerValues:
         with contextlib.suppress(OSError, Corrupt, msgspec.MsgspecError):
-            data = without_sum(self._synced.read_bytes().rstrip(), self._synced.name)
+            data = without_sum(self._synced_path.read_bytes().rstrip(), self._synced_path.name)
             return msgspec.json.decode(data, type=MarkerValues)
         return MarkerValues()
 

@@ -30,7 +30,7 @@ class Accounts(Protocol):
         ...
 
 
-class Unknown:
+class NullAccounts:
     """An `Accounts` implementation that resolves nothing, for background jobs."""
 
     async def domain_of(self, account: str) -> str:

@@ -58,13 +58,13 @@ def draft_of(record: ObjectRecord) -> Draft:
     return Draft(record.content_type, attributes, record.expires_s, parts=record.parts)
 
 
-def archived(where: ObjectName, archive: Archive, modified_us: int) -> ObjectName:
+def archived_name(where: ObjectName, archive: Archive, modified_us: int) -> ObjectName:
     """Return the archive name for a version modified at `modified_us` (µs since 1970)."""
     second, rest = divmod(modified_us, SECOND_US)
     name = f"{prefix_of(where.name)}{second:010d}.{rest:06d}"
     return ObjectName(where.account, archive.container, name)
 
 
-def is_end(row: ObjectRow) -> bool:
+def is_delete_marker(row: ObjectRow) -> bool:
     """Return True if an archived version is a delete marker."""
     return row.summary is not None and row.summary.content_type == DELETED_TYPE

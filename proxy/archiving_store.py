@@ -28,9 +28,9 @@ from proxy.archive_names import (
     RESTORED,
     Archive,
     archive_of,
-    archived,
+    archived_name,
     draft_of,
-    is_end,
+    is_delete_marker,
     prefix_of,
 )
 from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
@@ -59,16 +59,16 @@ class Write(Protocol):
 class ArchivingStore:
     """A store that copies replaced objects to their container's archive.
 
-    `copies_by` is the store that performs the copies, which differs when bodies are encrypted in a
-    layer above. `settling_s` is how long other processes may use stale container attributes. A new
-    archive or encryption setting is acknowledged only after that time.
+    `copy_store` is the store that performs the copies, which differs when bodies are encrypted in a
+    layer above. `propagation_s` is how long other processes may use stale container attributes. A
+    new archive or encryption setting is acknowledged only after that time.
     """
 
-    def __init__(self, store: Store, env: Env, *, settling_s: float = 0.0) -> None:
+    def __init__(self, store: Store, env: Env, *, propagation_s: float = 0.0) -> None:
         self._store = store
         self._env = env
-        self._settling_s = settling_s
-        self.copies_by: Store = self
+        self._propagation_s = propagation_s
+        self.copy_store: Store = self
         # Operations that replace nothing are delegated directly.
         self.policies = store.policies
         self.get_account = store.get_account
@@ -113,22 +113,22 @@ class ArchivingStore:
         is_new = await self._store.create_container(
             account, container, policy=policy, change=change, only_new=only_new
         )
-        if not is_new and _binds(change):
-            await asyncio.sleep(self._settling_s)
+        if not is_new and _needs_propagation(change):
+            await asyncio.sleep(self._propagation_s)
         return is_new
 
     async def update_container(self, account: str, container: str, change: AttributeChange) -> None:
         """Update a container, and wait for a new archive or encryption to propagate."""
         await self._store.update_container(account, container, change)
-        if _binds(change):
-            await asyncio.sleep(self._settling_s)
+        if _needs_propagation(change):
+            await asyncio.sleep(self._propagation_s)
 
-    async def _archive(self, where: ObjectName, check: Check | None) -> Archive | None:
+    async def _archive_for(self, where: ObjectName, check: Check | None) -> Archive | None:
         """Return the archive for a write, or None if there is none or the caller archives.
 
         Raise NotFound if the container is missing.
         """
-        if where.space != OBJECTS or isinstance(check, _Replacement):
+        if where.space != OBJECTS or isinstance(check, _ReplacementCheck):
             return None
         attributes = await self._store.container_attributes(where.account, where.container)
         return archive_of(attributes) if ARCHIVE in attributes else None
@@ -151,10 +151,10 @@ class ArchivingStore:
             Conflict: Another write intervened (Contended).
         """
         put = partial(self._store.put_object, hashed=hashed, policy=policy)
-        archive = await self._archive(where, check)
+        archive = await self._archive_for(where, check)
         if archive is None:
             return await put(where, body, finish, check=check)
-        replacement = _Replacement(check)
+        replacement = _ReplacementCheck(check)
 
         async def stream() -> AsyncIterator[bytes]:
             async for piece in body:
@@ -220,7 +220,7 @@ class ArchivingStore:
         self, where: ObjectName, *, check: Check | None = None
     ) -> ObjectRecord | None:
         """Delete an object according to the container's archive mode."""
-        archive = await self._archive(where, check)
+        archive = await self._archive_for(where, check)
         if archive is None:
             return await self._store.delete_object(where, check=check)
         for _ in range(TRIES_MAX):
@@ -236,11 +236,11 @@ class ArchivingStore:
 
     async def _replace(self, where: ObjectName, write: Write, check: Check | None) -> StoredObject:
         """Archive the current object, then run a write, retrying on interference."""
-        archive = await self._archive(where, check)
+        archive = await self._archive_for(where, check)
         if archive is None:
             return await write(check=check)
         for _ in range(TRIES_MAX):
-            replacement = _Replacement(check)
+            replacement = _ReplacementCheck(check)
             replacement.expect(await self._archive_current(where, archive, check))
             try:
                 return await write(check=replacement)
@@ -256,14 +256,14 @@ class ArchivingStore:
         Raises:
             PreconditionFailed: The archive container is missing (NoArchive).
         """
-        store = self.copies_by
+        store = self.copy_store
         for _ in range(TRIES_MAX):
-            current = await self._current(where)
+            current = await self._current_record(where)
             if check is not None:
                 check(current)
             if current is None:
                 return None
-            name = archived(where, archive, current.modified_us)
+            name = archived_name(where, archive, current.modified_us)
             try:
                 source = await store.get_object(where)
                 if source.record.modified_us == current.modified_us:
@@ -281,12 +281,14 @@ class ArchivingStore:
         self, where: ObjectName, archive: Archive, check: Check | None
     ) -> ObjectRecord | None:
         """Delete in history mode: archive the object and then a delete marker."""
-        replacement = _Replacement(check)
+        replacement = _ReplacementCheck(check)
         before = await self._archive_current(where, archive, check)
         replacement.expect(before)
         if before is None:
             return await self._store.delete_object(where, check=replacement)
-        marker_name = archived(where, archive, max(self._env.wall_us(), before.modified_us + 1))
+        marker_name = archived_name(
+            where, archive, max(self._env.wall_us(), before.modified_us + 1)
+        )
         await self._store.put_bytes(marker_name, b"", Draft(DELETED_TYPE, {}, etag=EMPTY_MD5))
         try:
             return await self._store.delete_object(where, check=replacement)
@@ -302,24 +304,24 @@ class ArchivingStore:
 
         A delete marker means that there is no version to restore.
         """
-        current = await self._current(where)
-        replacement = _Replacement(check)
+        current = await self._current_record(where)
+        replacement = _ReplacementCheck(check)
         replacement.expect(current)
-        rows = await self._newest(where, archive)
+        rows = await self._newest_archived(where, archive)
         to_delete: list[ObjectName] = []
         if current is not None and rows:
-            copy = archived(where, archive, current.modified_us)
+            copy = archived_name(where, archive, current.modified_us)
             # Remove leftovers: the copy made for a rejected write, or a restored copy that was not
             # deleted yet.
             for leftover_name in (copy.name, current.attributes.get(RESTORED)):
                 if rows and rows[0].name == leftover_name:
                     to_delete.append(copy._replace(name=leftover_name))
                     del rows[0]
-        newest_is_marker = bool(rows) and is_end(rows[0])
+        newest_is_marker = bool(rows) and is_delete_marker(rows[0])
         if newest_is_marker and current is None:
             to_delete.append(where._replace(container=archive.container, name=rows[0].name))
             del rows[0]
-            newest_is_marker = bool(rows) and is_end(rows[0])
+            newest_is_marker = bool(rows) and is_delete_marker(rows[0])
         if rows and not newest_is_marker:
             older = where._replace(container=archive.container, name=rows[0].name)
             await self._restore(older, where, replacement)
@@ -332,13 +334,13 @@ class ArchivingStore:
         return None
 
     async def _restore(
-        self, older: ObjectName, where: ObjectName, replacement: _Replacement
+        self, older: ObjectName, where: ObjectName, replacement: _ReplacementCheck
     ) -> None:
         try:
-            source = await self.copies_by.get_object(older)
+            source = await self.copy_store.get_object(older)
             draft = draft_of(source.record)
             draft.attributes[RESTORED] = older.name
-            await self.copies_by.copy_object(source, where, draft, check=replacement)
+            await self.copy_store.copy_object(source, where, draft, check=replacement)
         except NotFound:
             raise _ReplacedError from None
         except PreconditionFailed as error:
@@ -346,7 +348,7 @@ class ArchivingStore:
                 raise _ReplacedError from None
             raise
 
-    async def _current(self, where: ObjectName) -> ObjectRecord | None:
+    async def _current_record(self, where: ObjectName) -> ObjectRecord | None:
         try:
             return (await self._store.get_object(where)).record
         except NotFound as error:
@@ -354,7 +356,7 @@ class ArchivingStore:
                 raise
             return None
 
-    async def _newest(self, where: ObjectName, archive: Archive) -> list[ObjectRow]:
+    async def _newest_archived(self, where: ObjectName, archive: Archive) -> list[ObjectRow]:
         """Return an object's most recent archived versions, newest first."""
         query = ListQuery(prefix=prefix_of(where.name), limit=ARCHIVE_ROWS_MAX, reverse=True)
         try:
@@ -364,7 +366,7 @@ class ArchivingStore:
         return list(page.rows)
 
 
-def _binds(change: AttributeChange) -> bool:
+def _needs_propagation(change: AttributeChange) -> bool:
     """Return True if a change sets an archive or default encryption."""
     return bool(change.get(ARCHIVE) or change.get(ENCRYPTION))
 
@@ -376,7 +378,7 @@ class _ReplacedError(PreconditionFailed):
         super().__init__("Replaced", "the object was modified by a concurrent write")
 
 
-class _Replacement:
+class _ReplacementCheck:
     """The condition of a write whose archiving is already handled.
 
     It runs `check` and verifies that the expected object is still current.
@@ -384,17 +386,19 @@ class _Replacement:
 
     def __init__(self, check: Check | None) -> None:
         self._check = check
-        self._is_known = False
+        self._has_expectation = False
         self._modified_us: int | None = None
 
     def expect(self, record: ObjectRecord | None) -> None:
         """Require `record` to be the current object from now on."""
-        self._is_known = True
+        self._has_expectation = True
         self._modified_us = None if record is None else record.modified_us
 
     def __call__(self, record: ObjectRecord | None) -> None:
         """Raise _ReplacedError if the object has changed, then run the wrapped check."""
-        if self._is_known and self._modified_us != (None if record is None else record.modified_us):
+        if self._has_expectation and self._modified_us != (
+            None if record is None else record.modified_us
+        ):
             raise _ReplacedError
         if self._check is not None:
             self._check(record)

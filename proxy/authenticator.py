@@ -15,7 +15,7 @@ from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import PrincipalName
 from proxy.access.principal import ACCOUNT_PREFIX, PrincipalIds
 from proxy.accounts import Accounts
-from proxy.caller import USER_HOLDER, AccessKey, Holder, Identity, caller_of
+from proxy.caller import NO_IAM_ATTRIBUTES, AccessKey, IamAttributes, Identity, caller_of
 
 SERVICE_TYPE = "object-store"
 
@@ -93,12 +93,10 @@ class RpcAuthenticator:
         key_record = await self._link.access_key(access, token)
         if key_record is None or key_record.identity.access_limited:
             return None
-        iam = USER_HOLDER
+        iam = NO_IAM_ATTRIBUTES
         if key_record.policies is not None or key_record.account_number:
-            iam = Holder(key_record.policies, key_record.role, key_record.account_number)
-        return AccessKey(
-            key_record.secret, caller_of(key_record.identity, iam), key_record.ends_us
-        )
+            iam = IamAttributes(key_record.policies, key_record.role, key_record.account_number)
+        return AccessKey(key_record.secret, caller_of(key_record.identity, iam), key_record.ends_us)
 
     async def login(self, user: str, key: str, source: str) -> Login | None:
         """Log in through the identity service."""

@@ -18,10 +18,10 @@ from typing import NamedTuple
 from core.errors import NotFound, Refused
 from core.observability.trace import note
 from proxy.access import container_acl, ownership, policy
-from proxy.access.actions import reads
+from proxy.access.actions import is_read_only
 from proxy.access.condition import UNKNOWN
 from proxy.access.decision import AccessDecision, AccessRequest, decide, needs_object
-from proxy.access.public_access_block import block_of
+from proxy.access.public_access_block import public_access_block_of
 from proxy.accounts import Accounts
 from proxy.archive_names import ARCHIVE, ARCHIVE_ROWS_MAX, STACK, archive_of, prefix_of
 from proxy.bucket_directory import BucketLocation
@@ -37,12 +37,12 @@ PROXIED_TLS_VERSION = "1.2"
 Context = Mapping[str, Sequence[str]]
 
 # Container attributes that can restrict even users of the container's own account.
-BINDING = frozenset({policy.ATTRIBUTE, ownership.FOREIGN_ATTRIBUTE, ARCHIVE})
+RESTRICTING_ATTRIBUTES = frozenset({policy.ATTRIBUTE, ownership.FOREIGN_ATTRIBUTE, ARCHIVE})
 # Condition values for a listing whose parameters the request does not choose.
 LISTING_UNKNOWN = {"s3:prefix": (UNKNOWN,), "s3:delimiter": (UNKNOWN,), "s3:max-keys": (UNKNOWN,)}
 # Actions that Swift read and write ACLs grant. They never cover an older version.
-LIST_READS = frozenset({"s3:GetObject", "s3:ListBucket"})
-LIST_WRITES = frozenset({"s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"})
+ACL_READ_ACTIONS = frozenset({"s3:GetObject", "s3:ListBucket"})
+ACL_WRITE_ACTIONS = frozenset({"s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"})
 
 
 class AccessRequester(NamedTuple):
@@ -105,18 +105,19 @@ def with_reauthorization(
 
 def is_restricted(attributes: Mapping[str, str]) -> bool:
     """Return True if a container's rules may restrict users of its own account."""
-    return not BINDING.isdisjoint(attributes)
+    return not RESTRICTING_ATTRIBUTES.isdisjoint(attributes)
 
 
 def has_policy(identity: Identity, attributes: Mapping[str, str]) -> bool:
     """Return True if a bucket or identity policy applies, which needs the context."""
-    return policy.ATTRIBUTE in attributes or identity.holder.policies is not None
+    return policy.ATTRIBUTE in attributes or identity.iam.policies is not None
 
 
 def is_allowed_by_role(identity: Identity, account: str, action: str) -> bool:
     """Return True if the caller's role allows the action in an unrestricted container."""
     return identity.admin or (
-        identity.account == account and (identity.operator or (identity.reader and reads(action)))
+        identity.account == account
+        and (identity.operator or (identity.reader and is_read_only(action)))
     )
 
 
@@ -151,7 +152,9 @@ async def authorize(
     by_container_acl = allowed and not decision.allowed
     reason = "the container ACL grants the caller access" if by_container_acl else decision.reason
     note(f"{action} on {container}/{key} is {'allowed' if allowed else 'denied'}: {reason}")
-    return AuthorizationResult(allowed, request, decision, attributes, by_container_acl, depends_on_object)
+    return AuthorizationResult(
+        allowed, request, decision, attributes, by_container_acl, depends_on_object
+    )
 
 
 def _key_of(where: ObjectName) -> str:
@@ -186,13 +189,13 @@ async def _archive_denial(
         copy_attributes = await copy.attributes() if needs_object(on_copy, settings) else None
         decision = decide(on_copy, settings, copy_attributes)
         if decision.final:
-            return decision._replace(reason=f"in the archive {archive.container}, {decision.reason}")
+            return decision._replace(
+                reason=f"in the archive {archive.container}, {decision.reason}"
+            )
     return None
 
 
-async def _with_policy_context(
-    request: AccessRequest, requester: AccessRequester
-) -> AccessRequest:
+async def _with_policy_context(request: AccessRequest, requester: AccessRequester) -> AccessRequest:
     """Add the request context and account numbers that policies may refer to.
 
     Raise Unavailable if a lookup fails.
@@ -206,20 +209,20 @@ async def _with_policy_context(
     )
 
 
-async def groups_in(
+async def acl_groups(
     identity: Identity, accounts: Accounts, account: str, acl_items: Collection[str]
 ) -> frozenset[str]:
     """Return the names by which an ACL of `account` can grant to a caller.
 
-    `acl_items` holds the ACL's items. The identity service is queried for the account's domain only if
-    that affects the result.
+    `acl_items` holds the ACL's items. The identity service is queried for the account's domain only
+    if that affects the result.
     """
-    if identity.holder.policies is not None or identity.principal.anonymous:
+    if identity.iam.policies is not None or identity.principal.anonymous:
         # A caller with identity policies gets access only through those policies.
         return frozenset()
     is_own_account = identity.account == account
     by_id = container_acl.groups_of(identity, named=False, own=is_own_account)
-    if not container_acl.has_names(identity):
+    if not container_acl.can_match_by_name(identity):
         return by_id
     with_names = container_acl.groups_of(identity, named=True, own=is_own_account)
     if (with_names - by_id).isdisjoint(acl_items):
@@ -229,7 +232,7 @@ async def groups_in(
     )
 
 
-def context_of(
+def common_context(
     now_us: int,
     peer: str,
     *,
@@ -260,18 +263,18 @@ async def _by_container_acl(
 ) -> bool:
     """Return True if the container's Swift ACLs allow the action."""
     kind = ""
-    if action in LIST_READS:
+    if action in ACL_READ_ACTIONS:
         kind = container_acl.READ
-    elif action in LIST_WRITES:
+    elif action in ACL_WRITE_ACTIONS:
         kind = container_acl.WRITE
     acl = location.attributes.get(kind)
     if not acl:
         return False
     groups: frozenset[str] = frozenset()
     if (
-        requester.identity.holder.policies is None
+        requester.identity.iam.policies is None
     ):  # A caller with identity policies counts as anonymous for Swift ACLs.
-        groups = await groups_in(
+        groups = await acl_groups(
             requester.identity, requester.accounts, location.account, acl.split(",")
         )
     return container_acl.permits(
@@ -279,7 +282,7 @@ async def _by_container_acl(
         groups,
         referer=requester.referer,
         listing=action == "s3:ListBucket",
-        ignore_public=block_of(location.attributes).ignore_acls,
+        ignore_public=public_access_block_of(location.attributes).ignore_acls,
     )
 
 

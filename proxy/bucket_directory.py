@@ -35,7 +35,7 @@ class BucketLocation(NamedTuple):
     name: str = ""
 
 
-class Directory:
+class BucketDirectory:
     """The bucket namespace of one store."""
 
     def __init__(self, env: Env, store: Store) -> None:
@@ -60,7 +60,7 @@ class Directory:
             if not project or not rest:
                 return None
         else:
-            name_claim = await self._claim_on(name)
+            name_claim = await self._get_claim(name)
             if name_claim is None:
                 return None
             owner = name_claim.record.attributes[OWNER]
@@ -81,13 +81,13 @@ class Directory:
         """
         draft = Draft("", {OWNER: account}, etag=self._env.random_bytes(16).hex())
         for _ in range(TRIES):
-            name_claim = await self._claim_on(name)
+            name_claim = await self._get_claim(name)
             if name_claim is not None:
                 owner = name_claim.record.attributes[OWNER]
-                if owner != account and await self._has(owner, name):
+                if owner != account and await self._container_exists(owner, name):
                     return False
             try:
-                await self._put(name, draft, name_claim)
+                await self._put_claim(name, draft, name_claim)
             except PreconditionFailed:
                 continue
             return True
@@ -100,40 +100,46 @@ class Directory:
             NotFound: The bucket does not exist.
             Conflict: The bucket is not empty (ContainerNotEmpty).
         """
-        name_claim = await self._claim_on(name)
+        name_claim = await self._get_claim(name)
         await self._store.delete_container(account, name)
         if name_claim is not None and name_claim.record.attributes[OWNER] == account:
             try:
-                await self._store.delete_object(_where(name), check=_still(name_claim))
+                await self._store.delete_object(
+                    _claim_name(name), check=_unchanged_check(name_claim)
+                )
             except (NotFound, PreconditionFailed):
                 return  # Another request has already taken over the name.
 
-    async def _has(self, account: str, name: str) -> bool:
+    async def _container_exists(self, account: str, name: str) -> bool:
         try:
             await self._store.get_container(account, name)
         except NotFound:
             return False
         return True
 
-    async def _claim_on(self, name: str) -> StoredObject | None:
+    async def _get_claim(self, name: str) -> StoredObject | None:
         try:
-            return await self._store.get_object(_where(name))
+            return await self._store.get_object(_claim_name(name))
         except NotFound:
             return None
 
-    async def _put(self, name: str, draft: Draft, before: StoredObject | None) -> None:
+    async def _put_claim(self, name: str, draft: Draft, before: StoredObject | None) -> None:
         try:
-            await self._store.put_bytes(_where(name), b"", draft, check=_still(before))
+            await self._store.put_bytes(
+                _claim_name(name), b"", draft, check=_unchanged_check(before)
+            )
         except NotFound:
             await self._store.create_container(ACCOUNT, CONTAINER, policy=None, change={})
-            await self._store.put_bytes(_where(name), b"", draft, check=_still(before))
+            await self._store.put_bytes(
+                _claim_name(name), b"", draft, check=_unchanged_check(before)
+            )
 
 
-def _where(name: str) -> ObjectName:
+def _claim_name(name: str) -> ObjectName:
     return ObjectName(ACCOUNT, CONTAINER, name)
 
 
-def _still(before: StoredObject | None) -> Check:
+def _unchanged_check(before: StoredObject | None) -> Check:
     """Return a condition that a claim is unchanged since it was read."""
     etag = None if before is None else before.record.etag
 

@@ -20,7 +20,7 @@ SYSTEM_OWNER_ROLES = frozenset({"admin"})
 SYSTEM_READER_ROLES = frozenset({"admin", "manager", "member", "reader"})
 
 
-class Holder(NamedTuple):
+class IamAttributes(NamedTuple):
     """A caller's IAM attributes, with the same fields as in `proxy.access.principal`."""
 
     policies: tuple[tuple[str, ...], ...] | None = None
@@ -28,7 +28,7 @@ class Holder(NamedTuple):
     number: str = ""
 
 
-USER_HOLDER = Holder()
+NO_IAM_ATTRIBUTES = IamAttributes()
 
 
 class Identity(NamedTuple):
@@ -51,7 +51,7 @@ class Identity(NamedTuple):
     auditor: bool = False
     verified: Verified | None = None
     covers: Callable[[str, str], bool] | None = None
-    holder: Holder = USER_HOLDER
+    iam: IamAttributes = NO_IAM_ATTRIBUTES
 
     @property
     def principal(self) -> Principal:
@@ -71,7 +71,7 @@ class Identity(NamedTuple):
             self.operator,
             self.reader,
             self.admin,
-            *self.holder,
+            *self.iam,
         )
 
 
@@ -81,20 +81,20 @@ ANONYMOUS_IDENTITY = Identity("", "", operator=False, reader=False)  # The anony
 class AccessKey(NamedTuple):
     """The secret of an S3 access key and the identity that signs with it.
 
-    `ends_us` is the exclusive expiry of a temporary key, or 0 for other keys.
+    `expires_us` is the exclusive expiry of a temporary key, or 0 for other keys.
     """
 
     secret: str
     identity: Identity
-    ends_us: int = 0
+    expires_us: int = 0
 
 
-KeyOf = Callable[
+AccessKeyLookup = Callable[
     [str, str], Awaitable[AccessKey | None]
 ]  # Lookup by access key and session token ("" for none).
 
 
-def caller_of(verified: Verified, iam: Holder = USER_HOLDER) -> Identity:
+def caller_of(verified: Verified, iam: IamAttributes = NO_IAM_ATTRIBUTES) -> Identity:
     """Convert a verified identity into an object store caller."""
     roles = verified.roles
     account = ACCOUNT_PREFIX + verified.project_id if verified.project_id else ""
@@ -106,5 +106,5 @@ def caller_of(verified: Verified, iam: Holder = USER_HOLDER) -> Identity:
         bool(account) and not READER_ROLES.isdisjoint(roles),
         verified.system and not SYSTEM_READER_ROLES.isdisjoint(roles),
         verified,
-        holder=iam,
+        iam=iam,
     )

@@ -58,7 +58,7 @@ async def expire_device(
     head = wire.encode(wire.ExpiredCall(now_s + 1, BATCH_MAX))
     try:
         async with asyncio.timeout(QUERY_TIMEOUT_S):
-            frame = await target.link.ask(wire.EXPIRED, target.device, head)
+            frame = await target.link.request(wire.EXPIRED, target.device, head)
     except TimeoutError:
         raise Unavailable("NoAnswer", "a device did not respond") from None
     if frame.status != wire.OK:
@@ -101,7 +101,7 @@ async def _expire(store: ClusterStore, row: wire.ExpiredRow, stage: int, now_us:
     except PreconditionFailed:
         return await store.purge.check_part(register, now_us)
     if row.range_id != RETIRED_RANGE:
-        store.reaper.replaced(outcome, left)
+        store.reaper.retire_replaced(outcome, left)
     elif outcome.new is not None and outcome.certain:
         store.reaper.release(names.decode_object(outcome.before.record))
     return outcome.new is not None

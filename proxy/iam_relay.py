@@ -16,7 +16,7 @@ from core.http.server import Request, Response
 SERVICES = {b"/iam/aws4_request": "iam", b"/sts/aws4_request": "sts"}
 ORIGIN = "x-ringstack-origin"
 FORM_BYTES_MAX = 256 * 1024
-_NOT_PASSED = frozenset({"connection", "content-length", "date", "transfer-encoding"})
+_DROPPED_HEADERS = frozenset({"connection", "content-length", "date", "transfer-encoding"})
 
 
 class Origin(NamedTuple):
@@ -47,7 +47,7 @@ def service_of(request: Request) -> str:
     return next((name for scope, name in SERVICES.items() if scope in authorization), "")
 
 
-class Api(Protocol):
+class ApiClient(Protocol):
     """A client of the API process."""
 
     async def call(self, method: str, path: str, body: bytes, *, headers: dict[str, str]) -> Reply:
@@ -55,10 +55,10 @@ class Api(Protocol):
         ...
 
 
-class Relay:
+class IamRelay:
     """Handler that forwards requests to the API process."""
 
-    def __init__(self, api: Api) -> None:
+    def __init__(self, api: ApiClient) -> None:
         self._api = api
 
     async def handle(self, request: Request) -> Response:
@@ -78,7 +78,9 @@ class Relay:
             reply = await self._api.call("POST", path, body, headers=headers)
         except Unavailable as error:
             return _error_response(503, "ServiceUnavailable", error.message)
-        response_headers = [pair for pair in reply.headers.items() if pair[0] not in _NOT_PASSED]
+        response_headers = [
+            pair for pair in reply.headers.items() if pair[0] not in _DROPPED_HEADERS
+        ]
         return Response(reply.status, response_headers, reply.body)
 
 

@@ -43,7 +43,7 @@ DYNAMIC_SEGMENTS_MAX = 100_000
 MD5_CHARS = 32
 
 
-class Permit(Protocol):
+class AuthorizeRead(Protocol):
     """Callback that authorizes the caller's reads."""
 
     def __call__(self, target: Snapshot, /) -> Awaitable[None]:
@@ -51,7 +51,9 @@ class Permit(Protocol):
         ...
 
 
-async def read_permitted(store: Store, where: ObjectName, permit: Permit | None) -> StoredObject:
+async def read_permitted(
+    store: Store, where: ObjectName, permit: AuthorizeRead | None
+) -> StoredObject:
     """Return an object's current version after `permit` has authorized that record.
 
     Errors raised by `permit` propagate.
@@ -123,7 +125,7 @@ def etag_of(digests: Sequence[str]) -> str:
     return hashlib.md5("".join(digests).encode(), usedforsecurity=False).hexdigest()
 
 
-def changed(where: ObjectName) -> Conflict:
+def segment_changed(where: ObjectName) -> Conflict:
     """Return the error for a segment that does not match the manifest."""
     return Conflict(
         "SegmentChanged", f"segment /{where.container}/{where.name} is missing or has changed"
@@ -154,7 +156,12 @@ class LargeObject:
     """
 
     def __init__(
-        self, store: Store, manifest_object: StoredObject, *, permit: Permit | None, depth: int
+        self,
+        store: Store,
+        manifest_object: StoredObject,
+        *,
+        permit: AuthorizeRead | None,
+        depth: int,
     ) -> None:
         self._store = store
         self._permit = permit
@@ -188,7 +195,7 @@ class LargeObject:
     async def read(self, start: int = 0, length: int | None = None) -> AsyncIterator[bytes]:
         """Stream bytes [start, start+length), opening each next segment in advance."""
         await self._load()
-        pieces = self._cut(start, self.size - start if length is None else length)
+        pieces = self._slice(start, self.size - start if length is None else length)
         loop = asyncio.get_running_loop()
         prefetch: asyncio.Task[AsyncIterator[bytes]] | None = None
         try:
@@ -204,7 +211,7 @@ class LargeObject:
                 prefetch.cancel()
                 await asyncio.gather(prefetch, return_exceptions=True)
 
-    def _cut(self, start: int, length: int) -> list[Piece]:
+    def _slice(self, start: int, length: int) -> list[Piece]:
         """Return the pieces that make up [start, start+length)."""
         end = min(start + length, self.size)
         selected: list[Piece] = []
@@ -238,9 +245,9 @@ class LargeObject:
             where = ObjectName(account, container, name)
             version_id = bytes.fromhex(segment.version)
             pieces.append(Piece(where, start, length, segment.size, segment.etag, b"", version_id))
-        self._set(pieces)
+        self._set_pieces(pieces)
 
-    def _set(self, pieces: list[Piece]) -> None:
+    def _set_pieces(self, pieces: list[Piece]) -> None:
         self._pieces = pieces
         self._ends = list(itertools.accumulate(piece.length for piece in pieces))
         self._loaded = True
@@ -248,7 +255,7 @@ class LargeObject:
     async def _open(self, piece: Piece) -> AsyncIterator[bytes]:
         """Check a segment and return a stream of its piece. Raise Conflict if invalid."""
         if piece.where is None:
-            return _bytes(piece.data[piece.start : piece.start + piece.length])
+            return _single_chunk(piece.data[piece.start : piece.start + piece.length])
         if self._depth >= DEPTH_MAX:
             raise Conflict("TooDeep", f"large objects are nested more than {DEPTH_MAX} deep")
         current = Snapshot(self._store, piece.where)
@@ -261,7 +268,7 @@ class LargeObject:
             if stream is not None and self._permit is not None:
                 await self._permit(pinned)
         if stream is None:
-            raise changed(piece.where)
+            raise segment_changed(piece.where)
         return stream
 
     async def _open_version(self, piece: Piece, segment: Snapshot) -> AsyncIterator[bytes] | None:
@@ -290,7 +297,12 @@ class DynamicObject(LargeObject):
     """A dynamic large object, made of the objects currently listed under a prefix."""
 
     def __init__(
-        self, store: Store, manifest_object: StoredObject, *, permit: Permit | None, depth: int
+        self,
+        store: Store,
+        manifest_object: StoredObject,
+        *,
+        permit: AuthorizeRead | None,
+        depth: int,
     ) -> None:
         super().__init__(store, manifest_object, permit=permit, depth=depth)
         manifest_path = unquote(manifest_object.record.attributes[DLO]).removeprefix("/")
@@ -318,7 +330,7 @@ class DynamicObject(LargeObject):
                 where = ObjectName(account, container, name)
                 size, etag = summary.size, listed_etag(summary.etag)
                 if summary.etag.endswith(LINK_SUFFIX):
-                    size, etag = await self._beyond(where)
+                    size, etag = await self._link_target_info(where)
                 digests.append(etag)
                 pieces.append(Piece(where, 0, size, size, "", b""))
             if not page.truncated or not page.rows:
@@ -326,12 +338,12 @@ class DynamicObject(LargeObject):
             if len(pieces) > DYNAMIC_SEGMENTS_MAX:
                 raise Conflict("TooManySegments", f"more than {DYNAMIC_SEGMENTS_MAX} segments")
             marker = page.rows[-1].name
-        self._set(pieces)
+        self._set_pieces(pieces)
         self.size = self._ends[-1] if self._ends else 0
         self.digest = etag_of(digests)
         self.etag = f"{self.digest}-{len(pieces)}"
 
-    async def _beyond(self, link: ObjectName) -> tuple[int, str]:
+    async def _link_target_info(self, link: ObjectName) -> tuple[int, str]:
         """Return the size and etag of a link's target, which listings do not show.
 
         Raise Conflict if the link is broken.
@@ -342,7 +354,7 @@ class DynamicObject(LargeObject):
                 self._store, link_object, permit=self._permit, depth=self._depth + 1
             )
         except NotFound:
-            raise changed(link) from None
+            raise segment_changed(link) from None
         return (
             (link_object.record.size, link_object.record.etag)
             if inner is None
@@ -382,7 +394,11 @@ class LinkedObject(LargeObject):
 
 
 async def open_large(
-    store: Store, stored_object: StoredObject, *, permit: Permit | None = None, depth: int = 0
+    store: Store,
+    stored_object: StoredObject,
+    *,
+    permit: AuthorizeRead | None = None,
+    depth: int = 0,
 ) -> LargeObject | None:
     """Return the large object that a record represents, or None for a plain object.
 
@@ -394,7 +410,7 @@ async def open_large(
     """
     attributes = stored_object.record.attributes
     if LINK in attributes:
-        target = await follow(store, stored_object, permit=permit)
+        target = await follow_links(store, stored_object, permit=permit)
         inner = await open_large(store, target, permit=permit, depth=depth)
         return LinkedObject(store, target) if inner is None else inner
     if SLO in attributes:
@@ -406,8 +422,8 @@ async def open_large(
     return None
 
 
-async def follow(
-    store: Store, current: StoredObject, *, permit: Permit | None = None
+async def follow_links(
+    store: Store, current: StoredObject, *, permit: AuthorizeRead | None = None
 ) -> StoredObject:
     """Return the object at the end of a chain of symbolic links.
 
@@ -425,7 +441,7 @@ async def follow(
         account = attributes.get(LINK_ACCOUNT) or current.where.account
         where = ObjectName(account, container, name)
         current = await read_permitted(store, where, permit)
-        check_pin(attributes.get(LINK_ETAG), current)
+        check_pinned_etag(attributes.get(LINK_ETAG), current)
     if LINK in current.record.attributes:
         raise Conflict(
             "LinkLoop", f"Too many levels of symbolic links, maximum allowed is {LINKS_MAX}"
@@ -433,7 +449,7 @@ async def follow(
     return current
 
 
-def check_pin(pinned: str | None, target: StoredObject) -> None:
+def check_pinned_etag(pinned: str | None, target: StoredObject) -> None:
     """Raise Conflict("LinkChanged") if a target does not have the pinned etag."""
     if pinned is None:
         return
@@ -446,5 +462,5 @@ def check_pin(pinned: str | None, target: StoredObject) -> None:
         )
 
 
-async def _bytes(data: bytes) -> AsyncIterator[bytes]:
+async def _single_chunk(data: bytes) -> AsyncIterator[bytes]:
     yield data

@@ -16,7 +16,7 @@ from urllib.parse import quote, urlsplit
 
 from core.auth.identity_address import locate_identity_service
 from core.auth.identity_client import IdentityLink
-from core.auth.keyring import loaded
+from core.auth.keyring import load_when_ready
 from core.http.forwarded import TrustedProxies
 from core.http.server import HttpServer
 from core.http.server_certificate import tls_context
@@ -30,9 +30,9 @@ from proxy import expirer
 from proxy.archiving_store import ArchivingStore
 from proxy.authenticator import RpcAuthenticator
 from proxy.encryption.bucket_default import BucketEncryption
-from proxy.encryption.master_keys import FileMasters, StoredKeys
+from proxy.encryption.master_keys import FileMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
-from proxy.iam_relay import Relay
+from proxy.iam_relay import IamRelay
 from proxy.router import Router
 from proxy.s3 import storage_class
 from proxy.s3.app import S3Api
@@ -42,12 +42,12 @@ from store.connect import connect
 from store.containers import CACHE_S
 from store.contract import Store
 
-CONNECT_S = 3.0  # Wait for devices that may be down. After that, requests bypass them.
-FLUSH_S = 2.0  # Wait at shutdown for replaced blobs to be recorded.
+CONNECT_TIMEOUT_S = 3.0  # Wait for devices that may be down. After that, requests bypass them.
+FLUSH_TIMEOUT_S = 2.0  # Wait at shutdown for replaced blobs to be recorded.
 FINAL_REPORT_TIMEOUT_S = 1.0  # Wait at shutdown for telemetry, which may be stopping too.
 # Wait for the identity service, which starts concurrently. No token is accepted without it.
-IDENTITY_S = 10.0
-KEYS_S = 50.0  # Wait for the keys, which `up` or another process may still be creating.
+IDENTITY_TIMEOUT_S = 10.0
+KEYS_TIMEOUT_S = 50.0  # Wait for the keys, which `up` or another process may still be creating.
 
 
 async def serve(data: Path, number: int) -> None:
@@ -61,8 +61,8 @@ async def serve(data: Path, number: int) -> None:
     access = AccessLog()
     identity = await identity_link(installation, env, secrets)
     identity.start()
-    masters = FileMasters(installation.object_keys)
-    archiving = ArchivingStore(store, env, settling_s=CACHE_S)
+    masters = FileMasterKeys(installation.object_keys)
+    archiving = ArchivingStore(store, env, propagation_s=CACHE_S)
     encrypted = EncryptedStore(
         archiving,
         env,
@@ -70,7 +70,7 @@ async def serve(data: Path, number: int) -> None:
         StoredKeys(store, env, masters),
         default=BucketEncryption() if config.encrypt_objects else None,
     )
-    archiving.copies_by = encrypted
+    archiving.copy_store = encrypted
     api = ServiceLink.to_api(env, installation)
     router = create_router(
         env,
@@ -79,13 +79,15 @@ async def serve(data: Path, number: int) -> None:
         RpcAuthenticator(identity),
         metrics,
         access,
-        is_useful=cluster.reaches_most,
+        is_healthy=cluster.is_mostly_reachable,
     )
-    router.relay = Relay(api)
+    router.relay = IamRelay(api)
     server = HttpServer(
         router.handle, tls=tls_context(config), proxies=TrustedProxies(config.trusted_proxies)
     )
-    await asyncio.gather(cluster.wait_up(CONNECT_S), identity.wait_synced(IDENTITY_S))
+    await asyncio.gather(
+        cluster.wait_up(CONNECT_TIMEOUT_S), identity.wait_synced(IDENTITY_TIMEOUT_S)
+    )
     port = await server.listen(
         config.listen, config.object_port, listener=daemon.inherited_listener()
     )
@@ -99,8 +101,10 @@ async def serve(data: Path, number: int) -> None:
     for task in tasks:
         task.cancel()
     await server.stop()
-    final_report = router.traffic.report(partial(api.call, "POST", path, timeout_s=FINAL_REPORT_TIMEOUT_S))
-    await asyncio.gather(store.reaper.flush(FLUSH_S), final_report)
+    final_report = router.traffic.report(
+        partial(api.call, "POST", path, timeout_s=FINAL_REPORT_TIMEOUT_S)
+    )
+    await asyncio.gather(store.reaper.flush(FLUSH_TIMEOUT_S), final_report)
     access.flush()
     identity.close()
     api.close()
@@ -109,7 +113,7 @@ async def serve(data: Path, number: int) -> None:
 
 async def identity_link(installation: Installation, env: RealEnv, secrets: Secrets) -> IdentityLink:
     """Create the link to the identity service, which may still be starting."""
-    keyring = await loaded(installation.keys, KEYS_S)
+    keyring = await load_when_ready(installation.keys, KEYS_TIMEOUT_S)
     _, address, trust = locate_identity_service(installation, installation.config())
     return IdentityLink(env, address, secrets.cluster_key, keyring, trust=trust)
 
@@ -122,7 +126,7 @@ def create_router(
     metrics: Metrics,
     access: AccessLog,
     *,
-    is_useful: Callable[[], bool] = lambda: True,
+    is_healthy: Callable[[], bool] = lambda: True,
 ) -> Router:
     """Create the router that serves S3 and Swift from one store."""
     public = urlsplit(config.public_object_url)
@@ -135,9 +139,9 @@ def create_router(
             authenticator,
             region=config.region,
             domains=domains,
-            classes=storage_class.checked(config.storage_classes, store.policies),
+            classes=storage_class.validate_mapping(config.storage_classes, store.policies),
         ),
-        SwiftApi(store, env, authenticator, is_useful=is_useful),
+        SwiftApi(store, env, authenticator, is_healthy=is_healthy),
         metrics=metrics,
         access=access,
         public_url=config.public_object_url,

@@ -16,7 +16,7 @@ from core.errors import Refused
 from store.contract import Store
 from store.record import AccountInfo, ListQuery
 
-FREE_US = 1_000_000
+NO_QUOTA_TTL_US = 1_000_000
 CACHED_MAX = 10_000
 POLICY_SCAN_MAX = 10_000  # Maximum containers scanned for per-policy totals.
 EXCEEDED = "Upload exceeds quota."
@@ -24,7 +24,7 @@ EXCEEDED_POLICY = "Upload exceeds policy quota."
 BYTES = "swift:quota-bytes"
 COUNT = "swift:quota-count"
 POLICY = "-policy-"
-NONE_WAITING: Mapping[str, int] = MappingProxyType({})
+NO_PENDING_PARTS: Mapping[str, int] = MappingProxyType({})
 
 
 class QuotaExceeded(Refused):
@@ -41,7 +41,7 @@ class _Allowance:
         self._size = size or 0
         self.remaining: int | None = None
 
-    def bytes(self, limit: int | None, used: int, message: str) -> None:
+    def apply_bytes(self, limit: int | None, used: int, message: str) -> None:
         """Apply a byte quota."""
         if limit is None:
             return
@@ -50,7 +50,7 @@ class _Allowance:
             raise QuotaExceeded(message)
         self.remaining = left if self.remaining is None else min(left, self.remaining)
 
-    def count(self, limit: int | None, used: int, message: str) -> None:
+    def apply_count(self, limit: int | None, used: int, message: str) -> None:
         """Apply an object count quota."""
         if limit is not None and used + 1 > limit:
             raise QuotaExceeded(message)
@@ -62,7 +62,7 @@ class Quotas:
     def __init__(self, store: Store) -> None:
         self._store = store
         # Expiry (µs) of each cached "no quota" result.
-        self._free: dict[tuple[str, str], int] = {}
+        self._no_quota_until: dict[tuple[str, str], int] = {}
 
     async def remaining_bytes(
         self, account: str, container: str, size: int | None, *, now_us: int, part: bool = False
@@ -77,46 +77,56 @@ class Quotas:
             NotFound: The container is missing.
         """
         key = (account, container)
-        if self._free.get(key, 0) > now_us:
+        if self._no_quota_until.get(key, 0) > now_us:
             return None
         attributes = (await self._store.get_container(account, container)).attributes
         has_account_quota = _has_quota(await self._store.account_attributes(account))
         if not has_account_quota and not _has_quota(attributes):
-            if len(self._free) >= CACHED_MAX:
-                self._free.clear()
-            self._free[key] = now_us + FREE_US
+            if len(self._no_quota_until) >= CACHED_MAX:
+                self._no_quota_until.clear()
+            self._no_quota_until[key] = now_us + NO_QUOTA_TTL_US
             return None
         pending_bytes: Mapping[str, int] = {}
         if part:  # Scan all containers only if the account has a quota.
-            pending_bytes = await self._store.part_bytes(account, "" if has_account_quota else container)
+            pending_bytes = await self._store.part_bytes(
+                account, "" if has_account_quota else container
+            )
         allowance = _Allowance(size)
         container_info = await self._store.count_container(account, container)
         used = container_info.bytes_used + pending_bytes.get(container, 0)
-        allowance.count(_limit_of(attributes, "meta:quota-count"), container_info.object_count, EXCEEDED)
-        allowance.bytes(_limit_of(attributes, "meta:quota-bytes"), used, EXCEEDED)
+        allowance.apply_count(
+            _limit_of(attributes, "meta:quota-count"), container_info.object_count, EXCEEDED
+        )
+        allowance.apply_bytes(_limit_of(attributes, "meta:quota-bytes"), used, EXCEEDED)
         if has_account_quota:
             account_info = await self._store.get_account(account)
-            await self._check_account(account_info, container_info.record.policy, pending_bytes, allowance)
+            await self._check_account(
+                account_info, container_info.record.policy, pending_bytes, allowance
+            )
         return allowance.remaining
 
     async def _check_account(
-        self, account_info: AccountInfo, policy: int, pending_bytes: Mapping[str, int], allowance: _Allowance
+        self,
+        account_info: AccountInfo,
+        policy: int,
+        pending_bytes: Mapping[str, int],
+        allowance: _Allowance,
     ) -> None:
         attributes = account_info.record.attributes
         used = account_info.bytes_used + sum(pending_bytes.values())
-        allowance.bytes(_limit_of(attributes, "meta:quota-bytes"), used, EXCEEDED)
-        allowance.bytes(_limit_of(attributes, BYTES), used, EXCEEDED)
-        allowance.count(_limit_of(attributes, COUNT), account_info.object_count, EXCEEDED)
+        allowance.apply_bytes(_limit_of(attributes, "meta:quota-bytes"), used, EXCEEDED)
+        allowance.apply_bytes(_limit_of(attributes, BYTES), used, EXCEEDED)
+        allowance.apply_count(_limit_of(attributes, COUNT), account_info.object_count, EXCEEDED)
         if not any(POLICY in key for key in attributes if key.startswith("swift:quota-")):
             return
         names = [candidate.name for candidate in self._store.policies if candidate.id == policy]
         suffix = POLICY + (names[0] if names else str(policy)).lower()
         totals = (await self.policy_totals(account_info, pending_bytes)).get(policy, (0, 0, 0))
-        allowance.bytes(_limit_of(attributes, BYTES + suffix), totals[2], EXCEEDED_POLICY)
-        allowance.count(_limit_of(attributes, COUNT + suffix), totals[1], EXCEEDED_POLICY)
+        allowance.apply_bytes(_limit_of(attributes, BYTES + suffix), totals[2], EXCEEDED_POLICY)
+        allowance.apply_count(_limit_of(attributes, COUNT + suffix), totals[1], EXCEEDED_POLICY)
 
     async def policy_totals(
-        self, account_info: AccountInfo, pending_bytes: Mapping[str, int] = NONE_WAITING
+        self, account_info: AccountInfo, pending_bytes: Mapping[str, int] = NO_PENDING_PARTS
     ) -> dict[int, tuple[int, int, int]]:
         """Return an account's (containers, objects, bytes) per storage policy ID.
 
@@ -146,9 +156,9 @@ class Quotas:
         A change to an account affects all its containers.
         """
         if container:
-            self._free.pop((account, container), None)
+            self._no_quota_until.pop((account, container), None)
         else:
-            self._free.clear()
+            self._no_quota_until.clear()
 
 
 def _has_quota(attributes: Mapping[str, str]) -> bool:

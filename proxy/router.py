@@ -21,7 +21,7 @@ from proxy.iam_relay import service_of
 from proxy.traffic import Traffic
 
 SWIFT_PATHS = ("/v1", "/v1.0", "/auth", "/info", "/healthcheck")
-S3_BUCKETS = ("/auth", "/info", "/healthcheck")  # Paths where Swift accepts no POST.
+FORM_UPLOAD_PATHS = ("/auth", "/info", "/healthcheck")  # Paths where Swift accepts no POST.
 WEBSITE = b".s3-website"  # Marks website hosts, where every path belongs to a bucket.
 S3_QUERY_MARKS = ("X-Amz-Algorithm=", "X-Amz-Signature=", "AWSAccessKeyId=")
 
@@ -69,7 +69,7 @@ class Router:
         name, handler = ("swift", self._swift) if is_swift(request) else ("s3", self._s3)
         if self.relay is not None and (service := service_of(request)):
             name, handler = service, self.relay
-        response = await self._recorder.answer(name, handler.handle, request)
+        response = await self._recorder.handle(name, handler.handle, request)
         self.traffic.count(request, response)
         return response
 
@@ -84,7 +84,7 @@ def is_swift(request: Request) -> bool:
     if request.query and any(mark in request.query for mark in S3_QUERY_MARKS):
         return False
     path = request.path
-    if request.method == "POST" and path.rstrip("/") in S3_BUCKETS:
+    if request.method == "POST" and path.rstrip("/") in FORM_UPLOAD_PATHS:
         # This is a browser form upload to a bucket of that name, with the signature in its body.
         return False
     return any(

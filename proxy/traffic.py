@@ -16,14 +16,14 @@ from core.api.client import Reply
 from core.env import Env
 from core.errors import RingstackError
 from core.http.message import Body, Request, Response
-from core.telemetry.traffic import BUCKETS_MAX, NAME_BYTES_MAX, USED_MAX, Report, Used
+from core.telemetry.traffic import BUCKETS_MAX, ENTRIES_MAX, NAME_BYTES_MAX, BucketTraffic, Report
 from proxy.access.principal import ACCOUNT_PREFIX
 
 log = logging.getLogger("ringstack.metering")
 
 # Request context key for the account and bucket that the S3 or Swift API resolved.
 BUCKET_CONTEXT_KEY = "place"
-EVERY_S = 60.0
+REPORT_INTERVAL_S = 60.0
 # Matches a project's account name.
 PROJECT = re.compile(rf"{ACCOUNT_PREFIX}[\w-]{{1,64}}", re.ASCII)
 BucketKey = tuple[str, str]
@@ -35,7 +35,7 @@ class Traffic:
 
     def __init__(self, env: Env) -> None:
         self._env = env
-        self._used: dict[BucketKey, Used] = {}
+        self._counters: dict[BucketKey, BucketTraffic] = {}
         self._unacknowledged: Report | None = None
 
     def count(self, request: Request, response: Response) -> None:
@@ -43,31 +43,31 @@ class Traffic:
         bucket_key = request.context.get(BUCKET_CONTEXT_KEY)
         if bucket_key is None or response.status >= 400:
             return
-        used = self.of(bucket_key)
+        used = self.counters_of(bucket_key)
         used.requests += 1
-        used.incoming_bytes += request.body.taken
+        used.incoming_bytes += request.body.consumed_bytes
         if not isinstance(response.body, bytes):
-            response.body = _Counted(self, bucket_key, request.body, response.body)
+            response.body = _CountingBody(self, bucket_key, request.body, response.body)
         elif request.method != "HEAD":
             used.outgoing_bytes += len(response.body)
 
-    def of(self, bucket_key: BucketKey) -> Used:
+    def counters_of(self, bucket_key: BucketKey) -> BucketTraffic:
         """Return the current counters for an (account, bucket) pair.
 
         If the bucket does not fit in the report, its traffic is counted for the project. If the
         project does not fit either, the counts are discarded.
         """
-        used = self._used.get(bucket_key)
+        used = self._counters.get(bucket_key)
         if used is None:
             account, bucket = bucket_key
             is_plain = (
                 len(bucket.encode(errors="replace")) <= NAME_BYTES_MAX and bucket.isprintable()
             )
-            if bucket and (len(self._used) >= BUCKETS_MAX or not is_plain):
-                return self.of((account, ""))
-            used = Used(account.removeprefix(ACCOUNT_PREFIX), bucket)
-            if PROJECT.fullmatch(account) and len(self._used) < USED_MAX:
-                self._used[bucket_key] = used
+            if bucket and (len(self._counters) >= BUCKETS_MAX or not is_plain):
+                return self.counters_of((account, ""))
+            used = BucketTraffic(account.removeprefix(ACCOUNT_PREFIX), bucket)
+            if PROJECT.fullmatch(account) and len(self._counters) < ENTRIES_MAX:
+                self._counters[bucket_key] = used
         return used
 
     async def report(self, send: Send) -> None:
@@ -77,9 +77,9 @@ class Traffic:
         """
         try:
             await self._send(send)
-            if self._used and self._unacknowledged is None:
-                self._unacknowledged = Report(self._env.wall_us(), list(self._used.values()))
-                self._used = {}
+            if self._counters and self._unacknowledged is None:
+                self._unacknowledged = Report(self._env.wall_us(), list(self._counters.values()))
+                self._counters = {}
                 await self._send(send)
         except RingstackError as error:
             log.info("traffic report failed and will be retried: %s", error)
@@ -94,13 +94,13 @@ class Traffic:
             self._unacknowledged = None
 
     async def report_forever(self, send: Send) -> None:
-        """Send a report every `EVERY_S` seconds until cancelled."""
+        """Send a report every `REPORT_INTERVAL_S` seconds until cancelled."""
         while True:
-            await asyncio.sleep(EVERY_S)
+            await asyncio.sleep(REPORT_INTERVAL_S)
             await self.report(send)
 
 
-class _Counted:
+class _CountingBody:
     """Response body wrapper that counts bytes while the response streams.
 
     It also counts request bytes that are read during that time. It is not a generator, because it
@@ -117,17 +117,17 @@ class _Counted:
         body: AsyncIterator[bytes],
     ) -> None:
         self._traffic, self._bucket_key, self._body = traffic, bucket_key, body
-        self._request_body, self._received_bytes = request_body, request_body.taken
+        self._request_body, self._received_bytes = request_body, request_body.consumed_bytes
 
-    def __aiter__(self) -> _Counted:
+    def __aiter__(self) -> _CountingBody:
         return self
 
     async def __anext__(self) -> bytes:
         chunk = await anext(self._body)
-        used = self._traffic.of(self._bucket_key)
+        used = self._traffic.counters_of(self._bucket_key)
         used.outgoing_bytes += len(chunk)
-        used.incoming_bytes += self._request_body.taken - self._received_bytes
-        self._received_bytes = self._request_body.taken
+        used.incoming_bytes += self._request_body.consumed_bytes - self._received_bytes
+        self._received_bytes = self._request_body.consumed_bytes
         return chunk
 
     async def aclose(self) -> None:

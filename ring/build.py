@@ -33,14 +33,14 @@ from ring.draft import Draft
 from ring.epoch import Epoch, Sources
 from ring.exact_rebalance import rebalance_exactly
 from ring.exchange import Exchange
-from ring.grid import Grid, Table, lay_out
+from ring.grid import Grid, Table, build_grid
 from ring.initial_placement import initial_table
 from ring.moves import Moves, moves_between
 from ring.policy import Policy
 from ring.seeded_random import SeededRandom
 from ring.step import add_replica, take_step
 from ring.target import device_shares, partition_goal
-from ring.tree import grow
+from ring.tree import build_tree
 
 Numbers = np.ndarray[tuple[int, ...], np.dtype[Any]]
 
@@ -83,11 +83,11 @@ def build(draft: Draft, previous: Epoch | None) -> Change:
         tables[width], table_pending = _next_table(draft, devices, width, before=before, rng=rng)
         pending += table_pending
     if previous is None:
-        return Change(_seal(draft, number, devices, tables), Moves(), pending)
+        return Change(_create_epoch(draft, number, devices, tables), Moves(), pending)
     previous_tables = {
         width: _table_before(draft, previous, width, devices) for width in draft.widths
     }
-    joint = _seal(draft, number, devices, tables, _Before(previous, previous_tables))
+    joint = _create_epoch(draft, number, devices, tables, _Before(previous, previous_tables))
     moves = moves_between(previous, joint)
     if joint.joint:
         return Change(joint.settled(), moves, pending, joint)
@@ -136,7 +136,7 @@ def _next_table(
     """Return the next (width, partitions) table and its count of pending partitions."""
     if before is not None and len(before) < width:
         return _add_replica(draft, devices, before, rng)
-    tree = grow(devices)
+    tree = build_tree(devices)
     shares = device_shares(
         tree, [device.weight for device in devices], width, overload=draft.settings.overload
     )
@@ -146,7 +146,7 @@ def _next_table(
         if before is None
         else np.bincount(before.ravel(), minlength=len(devices)).tolist()
     )
-    grid = lay_out(tree, partition_goal(tree, shares, part_count, counts))
+    grid = build_grid(tree, partition_goal(tree, shares, part_count, counts))
     if before is None:
         return initial_table(grid, part_count, width, rng), 0
     return _rebalance(grid, before, rng)
@@ -175,12 +175,12 @@ def _add_replica(
         devices[-1], id=devices[-1].id + 1, name="nowhere", node="nowhere", weight=0.0
     )
     with_placeholder = (*devices, placeholder)
-    tree = grow(with_placeholder)
+    tree = build_tree(with_placeholder)
     weights = [device.weight for device in with_placeholder]
     shares = device_shares(tree, weights, width, overload=draft.settings.overload)
     table: Table = np.vstack([before, np.full((1, part_count), len(devices), dtype=np.int32)])
     counts = np.bincount(table.ravel(), minlength=len(with_placeholder)).tolist()
-    grid = lay_out(tree, partition_goal(tree, shares, part_count, counts))
+    grid = build_grid(tree, partition_goal(tree, shares, part_count, counts))
     return add_replica(grid, table, _goal(grid, table, rng))
 
 
@@ -264,7 +264,7 @@ class _Before:
     tables: dict[int, Table | None]
 
 
-def _seal(
+def _create_epoch(
     draft: Draft,
     number: int,
     devices: tuple[Device, ...],
@@ -366,7 +366,9 @@ def _check(draft: Draft, previous: Epoch | None) -> None:
         return
     for field in ("part_power", "seed", "index_replicas"):
         current, requested = getattr(previous.settings, field), getattr(draft.settings, field)
-        grows = field == "index_replicas" and current < requested and current + 1 not in previous.tables
+        grows = (
+            field == "index_replicas" and current < requested and current + 1 not in previous.tables
+        )
         if current != requested and not grows:
             raise Refused(
                 "FixedSetting",

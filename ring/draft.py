@@ -53,7 +53,7 @@ class Draft:
             sorted({self.settings.index_replicas, *(policy.width for policy in self.policies)})
         )
 
-    def with_all_copies(self) -> Draft:
+    def with_max_replicas(self) -> Draft:
         """Return a draft with as many replicas as the devices allow, up to COPIES.
 
         A cloud that started with one or two disks has fewer replicas.
@@ -66,7 +66,9 @@ class Draft:
         old_name, new_name = f"replicated-{current}", f"replicated-{copies}"
         names = {name for policy in self.policies for name in (policy.name, *policy.aliases)}
         others = [
-            policy for policy in self.policies if (policy.name, policy.replicas) != (old_name, current)
+            policy
+            for policy in self.policies
+            if (policy.name, policy.replicas) != (old_name, current)
         ]
         if (
             copies <= current

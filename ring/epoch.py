@@ -77,7 +77,7 @@ class Epoch:
         "_cache",
         "_seed",
         "_shift",
-        "_spread",
+        "_topology",
         "aborted",
         "devices",
         "encoded",
@@ -123,7 +123,7 @@ class Epoch:
         self._seed = settings.seed
         self._shift = 64 - settings.part_power
         self._cache: dict[int, dict[int, tuple[Device, ...]]] = {width: {} for width in tables}
-        self._spread: _Spread | None = None
+        self._topology: _Topology | None = None
 
     @property
     def part_count(self) -> int:
@@ -206,7 +206,7 @@ class Epoch:
     def _surviving(self, members: tuple[Device, ...]) -> tuple[Device, ...]:
         return tuple(device for device in members if device.id not in self.lost)
 
-    def without_majority(self, lost: Collection[int], doubtful: Collection[int] = ()) -> int:
+    def count_without_majority(self, lost: Collection[int], doubtful: Collection[int] = ()) -> int:
         """Count the partitions that lose their index majority if `lost` never returns.
 
         Devices in `doubtful` cannot vote until they have caught up from the other replicas.
@@ -241,7 +241,7 @@ class Epoch:
             policies=base.policies,
             tables=base.tables,
             since=memoryview(since).toreadonly(),
-            sources=_sources_but(base, ids),
+            sources=_sources_excluding(base, ids),
             # Regardless of the last change, no device may discard its data.
             aborted=True,
             lost=frozenset(ids & {device.id for device in base.devices}),
@@ -252,9 +252,9 @@ class Epoch:
 
         `addresses` is keyed by device ID. Raises Refused if this epoch is joint.
         """
-        return self.described(readdressed(self.devices, addresses))
+        return self.with_devices(readdressed(self.devices, addresses))
 
-    def described(self, devices: tuple[Device, ...]) -> Epoch:
+    def with_devices(self, devices: tuple[Device, ...]) -> Epoch:
         """Return the next stable epoch with updated descriptions of the same devices.
 
         Placement is unchanged. Raises Refused if this epoch is joint.
@@ -368,14 +368,14 @@ class Epoch:
         so devices appear in proportion to their share.
         """
         primaries = self.primaries(partition, width)
-        if self._spread is None:
-            self._spread = _Spread.of(self.devices)
+        if self._topology is None:
+            self._topology = _Topology.of(self.devices)
         source = self.source(partition, width)
         if source is not None and source.device not in primaries:
             yield source.device
             primaries = (*primaries, source.device)
         yield from _walk(
-            self, partition, self._table_for(width), spread=self._spread, primaries=primaries
+            self, partition, self._table_for(width), spread=self._topology, primaries=primaries
         )
 
     def device(self, device_id: int) -> Device:
@@ -403,7 +403,7 @@ class Epoch:
         return next(policy for policy in self.policies if policy.is_default)
 
 
-def _sources_but(epoch: Epoch, lost: Collection[int]) -> dict[int, Sources]:
+def _sources_excluding(epoch: Epoch, lost: Collection[int]) -> dict[int, Sources]:
     """Return the epoch's replica sources, excluding lost devices."""
     sources: dict[int, Sources] = {}
     for width, rows in epoch.sources.items():
@@ -439,14 +439,14 @@ Domain = tuple[int | str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class _Spread:
+class _Topology:
     """Usable devices and the number of regions, zones and nodes that they span."""
 
     usable: frozenset[int]
     domain_counts: tuple[int, int, int]
 
     @classmethod
-    def of(cls, devices: tuple[Device, ...]) -> _Spread:
+    def of(cls, devices: tuple[Device, ...]) -> _Topology:
         usable = [device for device in devices if device.weight > 0]
         counts = [len({_domains(device)[level] for device in usable}) for level in range(3)]
         return cls(frozenset(device.id for device in usable), (counts[0], counts[1], counts[2]))
@@ -458,7 +458,7 @@ def _domains(device: Device) -> tuple[Domain, Domain, Domain]:
 
 
 def _walk(
-    epoch: Epoch, partition: int, width: int, *, spread: _Spread, primaries: tuple[Device, ...]
+    epoch: Epoch, partition: int, width: int, *, spread: _Topology, primaries: tuple[Device, ...]
 ) -> Iterator[Device]:
     used_ids = {device.id for device in primaries}
     used: tuple[set[Domain], ...] = (set(), set(), set())

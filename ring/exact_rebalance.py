@@ -39,15 +39,15 @@ def rebalance_exactly(grid: Grid, table: Table, moved: Flags, rng: SeededRandom)
     devices = table.copy()
     parent_domains: Table = np.zeros_like(table)
     for level in range(len(LEVELS)):
-        rebalance = _Floor(grid, level, parent_domains, devices, moved=moved, rng=rng)
+        rebalance = _LevelRebalance(grid, level, parent_domains, devices, moved=moved, rng=rng)
         rebalance.enforce_bounds()
         rebalance.even_out()
-        parent_domains = rebalance.here
+        parent_domains = rebalance.domains
     device_of_leaf = np.argsort(grid.member[-1]).astype(np.int32)
     return device_of_leaf[parent_domains]
 
 
-class _Floor:
+class _LevelRebalance:
     """Rebalance state for one tree level.
 
     `here` holds each replica's failure domain on this level, and `above` its domain one level up.
@@ -55,11 +55,20 @@ class _Floor:
     """
 
     def __init__(
-        self, grid: Grid, level: int, parent_domains: Table, devices: Table, *, moved: Flags, rng: SeededRandom
+        self,
+        grid: Grid,
+        level: int,
+        parent_domains: Table,
+        devices: Table,
+        *,
+        moved: Flags,
+        rng: SeededRandom,
     ) -> None:
-        self.home = devices
-        self.above = parent_domains
-        self.here: Table = np.where(devices == UNASSIGNED, UNASSIGNED, grid.member[level][devices])
+        self.devices = devices
+        self.parent_domains = parent_domains
+        self.domains: Table = np.where(
+            devices == UNASSIGNED, UNASSIGNED, grid.member[level][devices]
+        )
         self.moved = moved
         self.low, self.high = grid.low[level], grid.high[level]
         self.rng = rng
@@ -74,7 +83,7 @@ class _Floor:
             self._children[int(parent)].append(domain)
 
     def _count(self) -> Integers:
-        return np.bincount(self.here[self.here != UNASSIGNED], minlength=self._domain_count)
+        return np.bincount(self.domains[self.domains != UNASSIGNED], minlength=self._domain_count)
 
     # Per-partition bounds.
 
@@ -82,16 +91,18 @@ class _Floor:
         """Bring every partition within this level's bounds, ignoring totals."""
         for row in np.flatnonzero(self._illegal()):
             column = int(row)
-            for parent in sorted({int(domain) for domain in self.above[:, column]}):
-                replicas = [int(r) for r in np.flatnonzero(self.above[:, column] == parent)]
+            for parent in sorted({int(domain) for domain in self.parent_domains[:, column]}):
+                replicas = [
+                    int(r) for r in np.flatnonzero(self.parent_domains[:, column] == parent)
+                ]
                 self._fix(column, replicas, self._children[parent])
 
     def _illegal(self) -> Flags:
-        bad: Flags = (self.here == UNASSIGNED).any(axis=0)
-        for domain in self.here:
-            bad |= (domain != UNASSIGNED) & (occurrences(self.here, domain) > self.high[domain])
+        bad: Flags = (self.domains == UNASSIGNED).any(axis=0)
+        for domain in self.domains:
+            bad |= (domain != UNASSIGNED) & (occurrences(self.domains, domain) > self.high[domain])
         for needed in np.flatnonzero(self.low):
-            bad |= occurrences(self.here, needed) < self.low[needed]
+            bad |= occurrences(self.domains, needed) < self.low[needed]
         return bad
 
     def _fix(self, column: int, replicas: list[int], children: list[int]) -> None:
@@ -99,11 +110,11 @@ class _Floor:
         count: dict[int, int] = defaultdict(int)
         unassigned: list[int] = []
         for replica in sorted(replicas, key=lambda r: self._release_cost(r, column)):
-            if self.here[replica, column] == UNASSIGNED:
+            if self.domains[replica, column] == UNASSIGNED:
                 unassigned.append(replica)
-            count[int(self.here[replica, column])] += 1
+            count[int(self.domains[replica, column])] += 1
         for replica in sorted(replicas, key=lambda r: self._release_cost(r, column)):
-            domain = int(self.here[replica, column])
+            domain = int(self.domains[replica, column])
             if domain != UNASSIGNED and count[domain] > self.high[domain]:
                 count[domain] -= 1
                 self._release(replica, column)
@@ -111,10 +122,12 @@ class _Floor:
         for domain in children:
             while count[domain] < self.low[domain]:
                 replica = (
-                    unassigned.pop() if unassigned else self._cheapest_surplus(column, replicas, count)
+                    unassigned.pop()
+                    if unassigned
+                    else self._cheapest_surplus(column, replicas, count)
                 )
-                if self.here[replica, column] != UNASSIGNED:
-                    count[int(self.here[replica, column])] -= 1
+                if self.domains[replica, column] != UNASSIGNED:
+                    count[int(self.domains[replica, column])] -= 1
                     self._release(replica, column)
                 count[domain] += 1
                 self._assign(replica, column, domain)
@@ -128,7 +141,7 @@ class _Floor:
 
     def _release_cost(self, replica: int, column: int) -> tuple[bool, bool, int]:
         """Return a sort key: moving replicas first, then replicas on overfull devices."""
-        device = self.home[replica, column]
+        device = self.devices[replica, column]
         in_place = device != UNASSIGNED and not self.moved[replica, column]
         return in_place, in_place and bool(self._device_excess[device] <= 0), replica
 
@@ -137,20 +150,20 @@ class _Floor:
         spare = [
             replica
             for replica in replicas
-            if count[int(self.here[replica, column])] > self.low[self.here[replica, column]]
+            if count[int(self.domains[replica, column])] > self.low[self.domains[replica, column]]
         ]
         return min(spare, key=lambda replica: self._release_cost(replica, column))
 
     def _release(self, replica: int, column: int) -> None:
-        self._excess[self.here[replica, column]] -= 1
-        self.here[replica, column] = UNASSIGNED
-        device = self.home[replica, column]
+        self._excess[self.domains[replica, column]] -= 1
+        self.domains[replica, column] = UNASSIGNED
+        device = self.devices[replica, column]
         if device != UNASSIGNED:
             self._device_excess[device] -= 1
-            self.home[replica, column] = UNASSIGNED
+            self.devices[replica, column] = UNASSIGNED
 
     def _assign(self, replica: int, column: int, domain: int) -> None:
-        self.here[replica, column] = domain
+        self.domains[replica, column] = domain
         self._excess[domain] += 1
 
     # Totals across all partitions.
@@ -183,9 +196,9 @@ class _Floor:
 
     def _reachable(self, domain: int) -> list[int]:
         """Return the siblings that can take a replica from a domain, underfull first."""
-        rows = np.unique(self._slots_of(domain) % self.here.shape[1])
-        rows = rows[occurrences(self.here[:, rows], domain) > self.low[domain]]
-        columns = self.here[:, rows]
+        rows = np.unique(self._slots_of(domain) % self.domains.shape[1])
+        rows = rows[occurrences(self.domains[:, rows], domain) > self.low[domain]]
+        columns = self.domains[:, rows]
         full = np.zeros(self._domain_count, dtype=np.int64)
         for replica, domains in enumerate(columns):
             at_bound = occurrences(columns[:replica], domains) == 0
@@ -200,7 +213,7 @@ class _Floor:
         return sorted(eligible, key=lambda child: (self._excess[child], child))
 
     def _slots_of(self, domain: int) -> Integers:
-        return np.flatnonzero(self.here.ravel() == domain)
+        return np.flatnonzero(self.domains.ravel() == domain)
 
     def _pick(self, link: Link, count: int) -> Integers:
         """Choose up to `count` replicas to move along a link, cheapest first.
@@ -211,9 +224,9 @@ class _Floor:
         source, target = link
         slots = self._slots_of(source)
         slots = slots[self.rng.permutation(len(slots))]
-        rows = slots % self.here.shape[1]
-        eligible = occurrences(self.here[:, rows], source) > self.low[source]
-        eligible &= occurrences(self.here[:, rows], target) < self.high[target]
+        rows = slots % self.domains.shape[1]
+        eligible = occurrences(self.domains[:, rows], source) > self.low[source]
+        eligible &= occurrences(self.domains[:, rows], target) < self.high[target]
         slots, rows = slots[eligible], rows[eligible]
         order = np.argsort(self._transfer_cost(slots, rows), kind="stable")
         slots, rows = slots[order], rows[order]
@@ -222,7 +235,7 @@ class _Floor:
         return chosen
 
     def _transfer_cost(self, slots: Integers, rows: Integers) -> Integers:
-        device = self.home.ravel()[slots]
+        device = self.devices.ravel()[slots]
         is_moving = (device == UNASSIGNED) | self.moved.ravel()[slots]
         rank = _occurrence_ranks(device)
         surplus = np.where(device == UNASSIGNED, 0, self._device_excess[device])
@@ -232,10 +245,10 @@ class _Floor:
 
     def _transfer(self, link: Link, slots: Integers) -> None:
         source, target = link
-        device = self.home.ravel()[slots]
+        device = self.devices.ravel()[slots]
         np.subtract.at(self._device_excess, device[device != UNASSIGNED], 1)
-        self.home.ravel()[slots] = UNASSIGNED
-        self.here.ravel()[slots] = target
+        self.devices.ravel()[slots] = UNASSIGNED
+        self.domains.ravel()[slots] = target
         self._excess[source] -= len(slots)
         self._excess[target] += len(slots)
 

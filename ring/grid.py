@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from ring.target import Goal
+from ring.target import PartitionTargets
 from ring.tree import LEVELS, Tree
 
 Table = NDArray[np.int32]
@@ -68,8 +68,14 @@ class Grid:
             leaving = occurrences(domains, source_domain)
             joining = occurrences(domains, target_domain)
             apart = source_domain != target_domain
-            worse = ((leaving <= low[source_domain]) & apart, (joining >= high[target_domain]) & apart)
-            better = ((leaving > high[source_domain]) & apart, (joining < low[target_domain]) & apart)
+            worse = (
+                (leaving <= low[source_domain]) & apart,
+                (joining >= high[target_domain]) & apart,
+            )
+            better = (
+                (leaving > high[source_domain]) & apart,
+                (joining < low[target_domain]) & apart,
+            )
             for flags in worse:
                 change += flags
                 harmful |= flags
@@ -86,7 +92,7 @@ def occurrences(domains: Table, domain: Table | np.int64 | int) -> Table:
     return result
 
 
-def lay_out(tree: Tree, goal: Goal) -> Grid:
+def build_grid(tree: Tree, goal: PartitionTargets) -> Grid:
     """Convert a tree and a goal to array form."""
     return Grid(
         member=tuple(np.array(row, dtype=np.int32) for row in tree.member),

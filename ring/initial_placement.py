@@ -71,7 +71,9 @@ def _needs_mixing(grid: Grid, level: int, parent_high: Table) -> bool:
     return bool(np.any(loose & (parent_high[grid.parent[level]] > 1)))
 
 
-def _swap_pairs(grid: Grid, level: int, parent_domains: Table, domains: Table, *, rng: SeededRandom) -> None:
+def _swap_pairs(
+    grid: Grid, level: int, parent_domains: Table, domains: Table, *, rng: SeededRandom
+) -> None:
     """Pair partitions at random and swap one replica's domain where bounds allow."""
     width, part_count = parent_domains.shape
     rows = rng.permutation(part_count)

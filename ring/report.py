@@ -18,7 +18,7 @@ from typing import Any
 from ring.device import Device
 from ring.epoch import Epoch
 from ring.target import device_shares, even_bounds, weight_shares
-from ring.tree import LEVELS, Tree, grow
+from ring.tree import LEVELS, Tree, build_tree
 
 MEMO_MAX = 65_536
 
@@ -74,7 +74,7 @@ class TableReport:
 def report_table(epoch: Epoch, width: int) -> TableReport:
     """Compute the balance and dispersion of one table of an epoch."""
     weights = [device.weight for device in epoch.devices]
-    tree = grow(epoch.devices)
+    tree = build_tree(epoch.devices)
     counts = Counter(epoch.tables[width])
     shares = device_shares(tree, weights, width, overload=epoch.settings.overload)
     by_weight = weight_shares(weights, width)
@@ -87,7 +87,7 @@ def report_table(epoch: Epoch, width: int) -> TableReport:
         )
         for position, device in enumerate(epoch.devices)
     )
-    undispersed = count_crowded(epoch.tables[width], width, tree, weights)
+    undispersed = count_undispersed(epoch.tables[width], width, tree, weights)
     return TableReport(
         width,
         balance_percent=max(abs(row.off_percent) for row in rows),
@@ -97,19 +97,19 @@ def report_table(epoch: Epoch, width: int) -> TableReport:
     )
 
 
-def count_crowded(
+def count_undispersed(
     table: Sequence[int] | memoryview, width: int, tree: Tree, weights: Sequence[float]
 ) -> int:
     """Count the partitions whose replicas are not as far apart as possible.
 
     `table` lists positions in the device list, partition by partition.
     """
-    check = _Distance(tree, weights)
+    check = _DispersionCheck(tree, weights)
     columns = [table[replica::width] for replica in range(width)]
     return sum(not check.is_farthest(row) for row in zip(*columns, strict=True))
 
 
-class _Distance:
+class _DispersionCheck:
     """Per-partition dispersion checker.
 
     It caches results for the few patterns that occur on the upper levels.

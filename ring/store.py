@@ -86,7 +86,7 @@ class RingStore:
         Raises:
             Conflict: A different epoch with the same number exists.
         """
-        self._catch_up()
+        self._reset_if_outdated()
         if self.has_draft():
             self._record_built_number(epoch.number)
         return self._write(epoch)
@@ -156,7 +156,7 @@ class RingStore:
             OSError: The epoch cannot be written.
         """
         epoch = self.current()
-        count = 0 if epoch is None else epoch.without_majority(lost, doubtful)
+        count = 0 if epoch is None else epoch.count_without_majority(lost, doubtful)
         if epoch is None or not count:
             return
         if not accept_loss:
@@ -176,7 +176,7 @@ class RingStore:
             if goal is None or number != goal.from_epoch:
                 (self.directory / file_name(number)).unlink(missing_ok=True)
 
-    def lead(self) -> None:
+    def track_built_epochs(self) -> None:
         """Start tracking locally built epochs, so that foreign epochs are detected."""
         if self._last_built_number() is None and self.has_draft():
             self._record_built_number(max(self.numbers(), default=0))
@@ -190,7 +190,7 @@ class RingStore:
     def _record_built_number(self, number: int) -> None:
         write_durably(self.directory / LAST_BUILT_NAME, b"%d\n" % number, FILE_MODE)
 
-    def _catch_up(self) -> None:
+    def _reset_if_outdated(self) -> None:
         """Reset the draft to the current ring if a newer epoch was built elsewhere."""
         last_built = self._last_built_number()
         if (
@@ -213,7 +213,7 @@ class RingStore:
 
     def draft(self) -> Draft:
         """Load the draft. Raises NotFound before `ring create`, or Corrupt."""
-        self._catch_up()
+        self._reset_if_outdated()
         path = self.directory / DRAFT_NAME
         try:
             data = path.read_bytes()
@@ -230,10 +230,10 @@ class RingStore:
 
     def write_draft(self, draft: Draft) -> None:
         """Durably replace the draft."""
-        self._catch_up()
+        self._reset_if_outdated()
         self.directory.mkdir(parents=True, exist_ok=True)
         write_durably(self.directory / DRAFT_NAME, encode_draft(draft), FILE_MODE)
-        self.lead()
+        self.track_built_epochs()
 
     def restore_returned(self, nodes: Collection[str]) -> bool:
         """Add the devices of lost nodes that have returned back to the draft.
@@ -255,7 +255,7 @@ class RingStore:
 
         Raises Corrupt for an invalid file.
         """
-        self._catch_up()
+        self._reset_if_outdated()
         path = self.directory / GOAL_NAME
         try:
             return decode_goal(path.read_bytes(), str(path))
@@ -264,7 +264,7 @@ class RingStore:
 
     def write_goal(self, goal: Goal) -> None:
         """Durably store a new goal."""
-        self._catch_up()
+        self._reset_if_outdated()
         write_durably(self.directory / GOAL_NAME, encode_goal(goal), FILE_MODE)
 
     def end_goal(self) -> None:

@@ -33,7 +33,7 @@ ONE = Fraction(1)
 
 
 @dataclass(frozen=True, slots=True)
-class Goal:
+class PartitionTargets:
     """Integer targets per level and failure domain.
 
     `total` counts all replicas, and `low` and `high` bound the replicas per partition.
@@ -55,11 +55,18 @@ def device_shares(
     spread = _spread_shares(tree, by_weight, width)
     if overload is None:
         return spread
-    needed = max(dispersed / weighted - 1 for dispersed, weighted in zip(spread, by_weight, strict=True) if weighted)
+    needed = max(
+        dispersed / weighted - 1
+        for dispersed, weighted in zip(spread, by_weight, strict=True)
+        if weighted
+    )
     if needed <= Fraction(overload):
         return spread
     part = Fraction(overload) / needed
-    return [weighted + (dispersed - weighted) * part for dispersed, weighted in zip(spread, by_weight, strict=True)]
+    return [
+        weighted + (dispersed - weighted) * part
+        for dispersed, weighted in zip(spread, by_weight, strict=True)
+    ]
 
 
 def weight_shares(weights: Sequence[float], width: int) -> list[Fraction]:
@@ -71,7 +78,7 @@ def weight_shares(weights: Sequence[float], width: int) -> list[Fraction]:
 
 def partition_goal(
     tree: Tree, shares: Sequence[Fraction], part_count: int, counts: Sequence[int]
-) -> Goal:
+) -> PartitionTargets:
     """Round shares to whole partitions down the tree, favouring the current `counts`."""
     totals: list[list[int]] = []
     above = [int(sum(shares) * part_count)]
@@ -88,7 +95,7 @@ def partition_goal(
             for domain, total in zip(children, rounded, strict=True):
                 totals[level][domain] = total
         above = totals[level]
-    return Goal(
+    return PartitionTargets(
         total=tuple(tuple(row) for row in totals),
         low=tuple(tuple(total // part_count for total in row) for row in totals),
         high=tuple(tuple(-(-total // part_count) for total in row) for row in totals),

@@ -51,7 +51,7 @@ class Tree:
         return sums
 
 
-def grow(devices: Sequence[Device]) -> Tree:
+def build_tree(devices: Sequence[Device]) -> Tree:
     """Build the failure domain tree of a device list."""
     names = [(device.region, device.zone, device.node, device.id) for device in devices]
     member: list[tuple[int, ...]] = []

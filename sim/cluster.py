@@ -28,19 +28,19 @@ from sim.storage import (
 )
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
-from store.rebalance.conductor import Conductor, Progress, conduct
+from store.rebalance.conductor import Conductor, Progress, run_conductor
 from store.registers import Registers
 from store.repair.agent import PassResult, heal, run_repair_pass
-from store.repair.registers import Compared
+from store.repair.registers import CompareSchedule
 from store.repair.throttle import Throttle
-from store.sweep.orphans import Orphans, Swept
-from store.sweep.tombstones import Reclaimed, Tombstones
+from store.sweep.orphans import OrphanSweep, SweepResult
+from store.sweep.tombstones import ReclaimResult, TombstoneSweep
 from store.versions import LONG_BYTES
 
-REPAIR_S = 1.0
-SWEEP_S = 0.7
+REPAIR_INTERVAL_S = 1.0
+SWEEP_INTERVAL_S = 0.7
 SWEEP_OLDER_US = 300_000
-CONDUCT_S = 0.7
+CONDUCTOR_INTERVAL_S = 0.7
 SLICE_BLOBS = 12  # Small enough that a sweep pass needs several slices.
 POLICIES = (
     Policy(0, "replicated-3", "replicated", replicas=3, is_default=True),
@@ -65,7 +65,9 @@ def build_draft(count: int, copies: int = COPIES, devices_per_process: int = 1) 
     A lower `copies` gives the ring of a cloud that started with that many disks.
     """
     devices = tuple(ring_device(number, devices_per_process) for number in range(count))
-    reduced_policy = Policy(0, f"replicated-{copies}", "replicated", replicas=copies, is_default=True)
+    reduced_policy = Policy(
+        0, f"replicated-{copies}", "replicated", replicas=copies, is_default=True
+    )
     policies = POLICIES if copies == COPIES else (reduced_policy,)
     return Draft(Settings(PART_POWER, SEED, copies), policies, devices)
 
@@ -80,7 +82,7 @@ class ProxyNode:
         self.store: ClusterStore | None = None
         self.env = SimEnv(cluster.loop, cluster.fork_rng(), self._skew_us)
         self._links: Cluster | None = None
-        self.compared: Compared = {}
+        self.compared: CompareSchedule = {}
 
     def start(self) -> None:
         """Start the proxy and connect it to the cluster."""
@@ -110,7 +112,7 @@ class ProxyNode:
 
     async def _repair_forever(self) -> None:
         while True:
-            await asyncio.sleep(REPAIR_S)
+            await asyncio.sleep(REPAIR_INTERVAL_S)
             await self.repair()
 
     async def repair(self) -> PassResult:
@@ -121,7 +123,7 @@ class ProxyNode:
 
     async def _sweep_forever(self) -> None:
         while True:
-            await asyncio.sleep(SWEEP_S)
+            await asyncio.sleep(SWEEP_INTERVAL_S)
             if self._cluster.sweeping:
                 await self.reclaim(SWEEP_OLDER_US)
             if self._cluster.sweeping and self.name == "p0":
@@ -133,20 +135,20 @@ class ProxyNode:
         assert self.store is not None
         await heal(self._links, self.store, Throttle())
 
-    async def reclaim(self, older_than_us: int) -> Reclaimed:
+    async def reclaim(self, older_than_us: int) -> ReclaimResult:
         """Run one pass of tombstone reclamation."""
         assert self._links is not None
         broken = frozenset(self._cluster.broken)
-        sweep = Tombstones(self._links, Throttle(), older_than_us=older_than_us, broken=broken)
-        return await sweep.one_pass()
+        sweep = TombstoneSweep(self._links, Throttle(), older_than_us=older_than_us, broken=broken)
+        return await sweep.run_pass()
 
-    async def sweep(self) -> Swept:
+    async def sweep(self) -> SweepResult:
         """Run one pass of the orphan sweep."""
         assert self._links is not None
         broken = frozenset(self._cluster.broken)
-        return await Orphans(
+        return await OrphanSweep(
             self._links, Throttle(), slice_blobs=SLICE_BLOBS, broken=broken
-        ).one_pass()
+        ).run_pass()
 
     def kill(self) -> None:
         """Kill the proxy immediately. Requests in flight get no response."""
@@ -166,7 +168,7 @@ class PrimaryNode:
         self.name = "k0"
         self.goal: Draft | None = None
         self.epoch = cluster.epoch
-        self.made: list[int] = []  # Numbers of the published epochs.
+        self.published: list[int] = []  # Numbers of the published epochs.
         self.paused = False
         self.aborting = False
         self.progress: Progress | None = None
@@ -190,7 +192,7 @@ class PrimaryNode:
     def publish(self, epoch: Epoch) -> None:
         """Store a locally built epoch."""
         self.epoch = epoch
-        self.made.append(epoch.number)
+        self.published.append(epoch.number)
 
     def store(self, epoch: Epoch) -> None:
         """Store an epoch received from another node and discard the current goal."""
@@ -217,10 +219,10 @@ class PrimaryNode:
         links.start()
         registers = Registers(links, broken=broken)
         conductor = Conductor(links, registers, self, Throttle(), broken=broken)
-        interval_s = CONDUCT_S * (0.1 + env.random())
-        asyncio.ensure_future(conduct(conductor, interval_s, self._saw))  # noqa: RUF006
+        interval_s = CONDUCTOR_INTERVAL_S * (0.1 + env.random())
+        asyncio.ensure_future(run_conductor(conductor, interval_s, self._on_progress))  # noqa: RUF006
 
-    def _saw(self, progress: Progress) -> None:
+    def _on_progress(self, progress: Progress) -> None:
         self.progress = progress
 
     def kill(self) -> None:
@@ -254,7 +256,7 @@ class SimCluster:
         self.faults = faults
         self.broken = broken
         # Records lost by devices that still vote as if their data were complete.
-        self.forgotten: list[str] = []
+        self.undetected_losses: list[str] = []
         self._rng = random.Random(seed)
         self.net = Net(loop, self.fork_rng(), faults)
         self.draft = build_draft(nodes, copies, faults.devices_each)
@@ -316,6 +318,6 @@ class SimCluster:
         if self.primary is not None and not self.primary.up:
             self.primary.start()
 
-    def on(self, node: str, work: Callable[[], object]) -> object:
+    def run_on(self, node: str, work: Callable[[], object]) -> object:
         """Run a function in the context of a node."""
         return self.loop.run_as(node, work)

@@ -33,11 +33,11 @@ class DiskState:
         # Path -> offset of the pages that a failed write left marked clean in the page cache.
         self.dropped: dict[str, int] = {}
         self.skip_sync = False  # Mutant: fdatasync does nothing.
-        self.ahead_bytes = 0  # Number of zero bytes written after each append.
+        self.preallocate_bytes = 0  # Number of zero bytes written after each append.
         self.unreadable: dict[str, range] = {}  # Path -> byte range with bad sectors.
         # If set, every append fails with this errno after a partial write.
         self.write_errno = 0
-        self.away = False  # The disk is unplugged.
+        self.unplugged = False  # The disk is unplugged.
         self.trust_cache = False  # Mutant: cached data from a failed write counts as written.
 
     def wipe(self) -> None:
@@ -61,7 +61,7 @@ class DiskState:
             length for holes in self.holes.values() for length in holes.values()
         )
 
-    def rot(self) -> str:
+    def corrupt(self) -> str:
         """Corrupt old, durable data and return a description of the damage.
 
         Usually a bit flips in a record body. Otherwise a bit flips anywhere, a sector is lost, or a
@@ -95,7 +95,7 @@ class DiskState:
         data[offset] ^= 1 << self.rng.randrange(8)
         return f"{path} byte {offset}"
 
-    def cut_at_damage(self) -> None:
+    def truncate_at_damage(self) -> None:
         """Truncate each segment at its first unreadable record, as if torn (a mutant)."""
         for path, data in self.files.items():
             if path.endswith(".seg"):
@@ -156,11 +156,11 @@ class SimDisk:
     def __init__(self, disk_state: DiskState) -> None:
         self.state = disk_state
         self.dead = False
-        self.gone = False  # The disk was unplugged while the process kept running.
+        self.unplugged = False  # The disk was unplugged while the process kept running.
 
-    def check(self) -> None:
+    def check_plugged(self) -> None:
         """Raise OSError if the disk has been unplugged."""
-        if self.gone:
+        if self.unplugged:
             raise OSError(errno.EIO, "the device is unplugged")
 
     def make_directory(self, path: str) -> None:
@@ -169,7 +169,7 @@ class SimDisk:
 
     def list_directory(self, path: str) -> list[str]:
         """Return the names directly under a path."""
-        self.check()
+        self.check_plugged()
         prefix = path + "/"
         inside = (name[len(prefix) :] for name in self.state.files if name.startswith(prefix))
         return sorted({name.partition("/")[0] for name in inside})
@@ -181,13 +181,13 @@ class SimDisk:
 
     def open_append(self, path: str) -> SimFile:
         """Open a file for appending, creating it if necessary."""
-        self.check()
+        self.check_plugged()
         self.state.files.setdefault(path, bytearray())
         return SimFile(self, path)
 
     def remove(self, path: str) -> None:
         """Delete a file."""
-        self.check()
+        self.check_plugged()
         if not self.dead:
             self.state.files.pop(path, None)
             self.state.holes.pop(path, None)
@@ -195,13 +195,13 @@ class SimDisk:
 
     def read_file(self, path: str) -> bytes | None:
         """Return a file's contents, or None if it does not exist."""
-        self.check()
+        self.check_plugged()
         data = self.state.files.get(path)
         return None if data is None else bytes(data)
 
     def write_file(self, path: str, data: bytes) -> None:
         """Replace a file's contents."""
-        self.check()
+        self.check_plugged()
         if self.state.write_errno and not self.dead:
             raise OSError(self.state.write_errno, "simulated device failure")
         if not self.dead:
@@ -215,7 +215,7 @@ class SimDisk:
         """Return an empty ID, because simulated disks do not share a file system."""
         return ""
 
-    def set_aside(self) -> int:
+    def reserve_space(self) -> int:
         """Return 0, because nothing else writes to a simulated disk."""
         return 0
 
@@ -237,9 +237,9 @@ class SimFile:
         """Number of bytes known to be in the file."""
         return self._size
 
-    def _alive(self) -> bytearray:
+    def _contents(self) -> bytearray:
         data = self._disk.state.files.get(self._path)
-        if self._disk.dead or self._disk.gone or data is None:
+        if self._disk.dead or self._disk.unplugged or data is None:
             raise OSError(errno.EIO, "the process that opened this file has exited")
         return data
 
@@ -247,7 +247,7 @@ class SimFile:
         """Write immediately and sync after a delay. A crash in between tears the write."""
         disk_state = self._disk.state
         blob = b"".join(bytes(buffer) for buffer in buffers)
-        data = self._alive()
+        data = self._contents()
         if disk_state.write_errno:
             data.extend(blob[: disk_state.rng.choice((len(blob) // 2, len(blob)))])
             if disk_state.write_errno != errno.ENOSPC:
@@ -257,13 +257,13 @@ class SimFile:
             raise OSError(errno.ENOSPC, "no space left on device")
         del data[self._size :]
         start = self._size
-        data.extend(blob + bytes(disk_state.ahead_bytes))
+        data.extend(blob + bytes(disk_state.preallocate_bytes))
         disk_state.unsynced[self._path] = min(start, disk_state.unsynced.get(self._path, start))
         delay = disk_state.faults.disk_s * (0.5 + disk_state.rng.random())
         if disk_state.rng.random() < disk_state.faults.disk_spike_rate:
             delay += 0.2 * disk_state.rng.random()
         await asyncio.sleep(delay)
-        self._alive()
+        self._contents()
         if not disk_state.skip_sync:
             disk_state.unsynced.pop(self._path, None)
         self._size = start + len(blob)
@@ -293,23 +293,23 @@ class SimFile:
         bad = self._disk.state.unreadable.get(self._path, range(0))
         if max(offset, bad.start) < min(end, bad.stop):
             raise OSError(errno.EIO, "a sector cannot be read")
-        with memoryview(self._alive()) as data:
+        with memoryview(self._contents()) as data:
             return bytes(data[offset:end])
 
-    def settle(self, offset: int) -> None:
+    def flush_and_evict(self, offset: int) -> None:
         """Discard data that a failed write left only in the page cache."""
         disk_state = self._disk.state
         if disk_state.trust_cache:
             return
         start = disk_state.dropped.pop(self._path, None)
         if start is not None:
-            del self._alive()[start:]
+            del self._contents()[start:]
             self._size = min(self._size, start)
         del offset
 
     async def punch(self, holes: Sequence[tuple[int, int]]) -> bool:
         """Punch holes, which read as zeros and use no space."""
-        data = self._alive()
+        data = self._contents()
         for offset, length in holes:
             data[offset : offset + length] = bytes(length)
             self._disk.state.holes.setdefault(self._path, {})[offset] = length
@@ -319,15 +319,15 @@ class SimFile:
         """Truncate the file to its known size and sync it."""
         self.truncate(self._size)
 
-    def named(self) -> bool:
+    def is_at_path(self) -> bool:
         """Return True if the file has not been removed."""
-        return not self._disk.gone and self._path in self._disk.state.files
+        return not self._disk.unplugged and self._path in self._disk.state.files
 
     def truncate(self, length: int) -> None:
         """Truncate the file and sync it."""
         if length <= self._disk.state.dropped.get(self._path, -1):
             del self._disk.state.dropped[self._path]
-        del self._alive()[length:]
+        del self._contents()[length:]
         if not self._disk.state.skip_sync:
             self._disk.state.unsynced.pop(self._path, None)
         self._size = length

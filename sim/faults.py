@@ -53,7 +53,7 @@ def loses_records(faults: Faults) -> bool:
     return bool(faults.rot_every_s or faults.wipe_after_s or faults.older_copy_after_s)
 
 
-def quiet() -> Faults:
+def no_faults() -> Faults:
     """Return settings without any faults."""
     return Faults()
 

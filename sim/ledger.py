@@ -35,41 +35,41 @@ class _PendingWrite:
 class Entry:
     """State of one name: its confirmed possible versions and its pending writes."""
 
-    last: int = 0  # Highest version attempted so far.
-    known: set[int] = field(default_factory=lambda: {ABSENT})
-    open: list[_PendingWrite] = field(default_factory=list)
+    last_version: int = 0  # Highest version attempted so far.
+    confirmed: set[int] = field(default_factory=lambda: {ABSENT})
+    pending: list[_PendingWrite] = field(default_factory=list)
 
     def next_version(self) -> int:
         """Allocate the version number for a new write."""
-        self.last += 1
-        return self.last
+        self.last_version += 1
+        return self.last_version
 
     def acknowledged(self, version: int, now: float) -> None:
         """Record an acknowledged write. The version is ABSENT for a delete."""
         self._drop_expired(now)
-        self.known = {version}
+        self.confirmed = {version}
 
     def unacknowledged(self, version: int, until: float) -> None:
         """Record an unacknowledged write, which may take effect up to `until`."""
-        self.open.append(_PendingWrite(version, until))
+        self.pending.append(_PendingWrite(version, until))
 
     def possible(self) -> set[int]:
         """Return the versions that a read starting now may return."""
-        return self.known | {write.version for write in self.open}
+        return self.confirmed | {write.version for write in self.pending}
 
     def fault_ended(self, until: float) -> None:
         """Limit the deadline of all pending writes to `until` after a fault ends."""
-        for write in self.open:
+        for write in self.pending:
             write.until = min(write.until, until)
 
     def observe(self, version: int, now: float) -> None:
         """Record that a read returned this version, which must be a possible one."""
         self._drop_expired(now)
-        self.known = {version}
+        self.confirmed = {version}
 
     def _drop_expired(self, now: float) -> None:
         """Drop pending writes past their deadline, which have taken effect or never will."""
-        self.open = [write for write in self.open if write.until > now]
+        self.pending = [write for write in self.pending if write.until > now]
 
 
 def content(name: str, version: int) -> bytes:

@@ -21,7 +21,7 @@ CONFIGURATIONS_MAX = 2_000_000
 
 State = Any  # State of one name. For objects, this is the ETag.
 Config = tuple[State, frozenset[int]]
-Rules = Callable[[Operation, State], tuple[bool, State]]
+Model = Callable[[Operation, State], tuple[bool, State]]
 
 
 class Verdict(NamedTuple):
@@ -62,7 +62,7 @@ def apply(operation: Operation, value: str | None) -> tuple[bool, str | None]:
     return True, after if holds else value
 
 
-def without_unseen(operations: list[Operation]) -> list[Operation]:
+def drop_unobserved_writes(operations: list[Operation]) -> list[Operation]:
     """Drop unacknowledged writes whose value was never observed.
 
     Such writes may never have taken effect.
@@ -76,13 +76,13 @@ def without_unseen(operations: list[Operation]) -> list[Operation]:
     ]
 
 
-def check_key(operations: list[Operation], rules: Rules = apply) -> Operation | None:
+def check_key(operations: list[Operation], rules: Model = apply) -> Operation | None:
     """Return the first operation on a key that cannot be linearized, or None.
 
     Raises:
         SearchLimitExceeded: The search space is too large.
     """
-    reduced = without_unseen(operations)
+    reduced = drop_unobserved_writes(operations)
     if len(reduced) < len(operations):
         with contextlib.suppress(SearchLimitExceeded):
             if _check(reduced, rules) is None:
@@ -90,7 +90,7 @@ def check_key(operations: list[Operation], rules: Rules = apply) -> Operation | 
     return _check(operations, rules)
 
 
-def _check(operations: list[Operation], rules: Rules) -> Operation | None:
+def _check(operations: list[Operation], rules: Model) -> Operation | None:
     useful = [op for op in operations if not (op.kind == h.GET and op.outcome == h.UNKNOWN)]
     events: list[tuple[float, int, int]] = []
     for number, operation in enumerate(useful):
@@ -112,7 +112,7 @@ def _check(operations: list[Operation], rules: Rules) -> Operation | None:
 
 
 def _linearize(
-    configs: set[Config], pending: dict[int, Operation], number: int, rules: Rules
+    configs: set[Config], pending: dict[int, Operation], number: int, rules: Model
 ) -> set[Config]:
     """Return the configurations in which operation `number` has taken effect.
 
@@ -150,7 +150,7 @@ def _linearize(
     return done
 
 
-def check(histories: Iterable[tuple[str, list[Operation]]], rules: Rules = apply) -> Verdict:
+def check(histories: Iterable[tuple[str, list[Operation]]], rules: Model = apply) -> Verdict:
     """Check every key's history for linearizability.
 
     `rules` defines how an operation changes a name's state and which results are valid.

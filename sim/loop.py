@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 from core.errors import Bug
 
-LEFT_S = 90.0  # Virtual seconds allowed for cancelled tasks to finish.
+CANCEL_TIMEOUT_S = 90.0  # Virtual seconds allowed for cancelled tasks to finish.
 NODE: contextvars.ContextVar[str] = contextvars.ContextVar("node", default="harness")
 
 
@@ -57,7 +57,7 @@ class SimLoop(asyncio.SelectorEventLoop):
         self.failures: list[str] = []
         super().__init__(_NoSelector(self))
         self._clock_resolution = 1e-9
-        self.set_exception_handler(self._failed)
+        self.set_exception_handler(self._record_failure)
         self.set_task_factory(self._create_tracked_task)  # type: ignore[arg-type]  # its protocol is private
 
     def time(self) -> float:
@@ -86,7 +86,7 @@ class SimLoop(asyncio.SelectorEventLoop):
         return task
 
     @staticmethod
-    def _failed(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    def _record_failure(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         assert isinstance(loop, SimLoop)
         error = context.get("exception")
         loop.failures.append(f"{context.get('message')}: {error!r}")
@@ -96,14 +96,14 @@ class SimLoop(asyncio.SelectorEventLoop):
         for task in list(self.tasks_of.get(node, {})):
             task.cancel()
 
-    def end(self) -> None:
+    def shut_down(self) -> None:
         """Cancel the remaining tasks and close the loop, so that none affects the next."""
         self.failures, saved_failures = [], self.failures
         remaining = [task for tasks in self.tasks_of.values() for task in tasks]
         for task in remaining:
             task.cancel()
         if remaining:
-            self.run_until_complete(asyncio.wait(remaining, timeout=LEFT_S))
+            self.run_until_complete(asyncio.wait(remaining, timeout=CANCEL_TIMEOUT_S))
         self.failures = saved_failures
         self.close()
 

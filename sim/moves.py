@@ -39,9 +39,9 @@ class Mover:
             proxy = self._rng.choice(proxies)
             assert proxy.store is not None
             move = self._move(proxy.store, self._rng.choice(self._keys))
-            await self._as(proxy.name, move)
+            await self._run_on(proxy.name, move)
 
-    async def _as(self, name: str, move: Coroutine[Any, Any, None]) -> None:
+    async def _run_on(self, name: str, move: Coroutine[Any, Any, None]) -> None:
         task = self._cluster.loop.run_as(
             name, lambda: asyncio.ensure_future(asyncio.wait_for(move, OPERATION_TIMEOUT_S))
         )

@@ -8,7 +8,7 @@ from objectd.device import Device
 from objectd.index import rows
 
 
-class BrokenAcceptor(Acceptor):
+class IgnorePromiseAcceptor(Acceptor):
     """Mutant acceptor that accepts ballots below its promise."""
 
     def accept_blocker(self, key: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
@@ -17,7 +17,7 @@ class BrokenAcceptor(Acceptor):
         return stored_ballot if ballot < stored_ballot else None
 
 
-class GenerousAcceptor(Acceptor):
+class SeriesOverStoredAcceptor(Acceptor):
     """Mutant acceptor that promises a series of names although some are already stored."""
 
     def series_blocker(self, range_id: bytes, ballot: bytes, stored_ballot: bytes) -> bytes | None:
@@ -26,7 +26,7 @@ class GenerousAcceptor(Acceptor):
         return super().series_blocker(range_id, ballot, b"")
 
 
-class ForgetfulAcceptor(Acceptor):
+class IgnoreSeriesPromiseAcceptor(Acceptor):
     """Mutant acceptor that ignores its promises for a series of names."""
 
     def _promise_for(self, key: bytes) -> bytes:
@@ -35,13 +35,13 @@ class ForgetfulAcceptor(Acceptor):
 
 
 BROKEN_ACCEPTORS = {
-    "accept-below-promise": BrokenAcceptor,
-    "series-over-held": GenerousAcceptor,
-    "series-not-kept": ForgetfulAcceptor,
+    "accept-below-promise": IgnorePromiseAcceptor,
+    "series-over-held": SeriesOverStoredAcceptor,
+    "series-not-kept": IgnoreSeriesPromiseAcceptor,
 }
 
 
-class IgnorantDevice(Device):
+class NameOnlyDigestDevice(Device):
     """Mutant device whose range digest depends only on names."""
 
     @staticmethod
@@ -51,7 +51,7 @@ class IgnorantDevice(Device):
         return rows.register_digest(name, ZERO, damaged=damaged)
 
 
-class SureDevice(Device):
+class NoDoubtDevice(Device):
     """Mutant device that votes although it may have lost earlier decisions."""
 
     def begin_doubt(self, promised_us: int = 0) -> None:
@@ -60,6 +60,6 @@ class SureDevice(Device):
 
 
 BROKEN_DEVICES = {
-    "digest-ignores-versions": IgnorantDevice,
-    "no-doubt": SureDevice,
+    "digest-ignores-versions": NameOnlyDigestDevice,
+    "no-doubt": NoDoubtDevice,
 }

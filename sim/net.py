@@ -101,7 +101,7 @@ class Net:
         for address in [a for a, (owner, _) in self._listeners.items() if owner == node]:
             del self._listeners[address]
         for transport in [t for t in self._transports if t.node == node]:
-            transport.die()
+            transport.drop()
 
     def untrack(self, transport: SimTransport) -> None:
         """Stop tracking a closed connection."""
@@ -140,7 +140,7 @@ class SimTransport(asyncio.Transport):
         self._free_at = 0.0
         self._scheduled = False
         self._closed = False
-        self._high = 64 * 1024
+        self._high_water = 64 * 1024
         self._paused = False
 
     # -- asyncio.Transport -----------------------------------------------------------------------
@@ -151,7 +151,7 @@ class SimTransport(asyncio.Transport):
             return
         self._queue.append(bytes(data))
         self._queued += len(data)
-        if self._queued > self._high and not self._paused:
+        if self._queued > self._high_water and not self._paused:
             self._paused = True
             self.protocol.pause_writing()
         self.pump()
@@ -163,7 +163,7 @@ class SimTransport(asyncio.Transport):
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         """Set the buffer size above which the protocol is paused."""
         del low
-        self._high = high if high is not None else self._high
+        self._high_water = high if high is not None else self._high_water
 
     def is_closing(self) -> bool:
         return self._closed
@@ -181,7 +181,7 @@ class SimTransport(asyncio.Transport):
         if peer is not None:
             self._net.loop.call_later(self._net.latency(), peer._end)
 
-    def die(self) -> None:
+    def drop(self) -> None:
         """Drop the connection of a dead node without notifying its own protocol."""
         if self._closed:
             return

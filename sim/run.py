@@ -42,7 +42,7 @@ from sim.workload import ACCOUNT, CONTAINERS, Client, InvariantViolation, choose
 from store import names
 from store.cluster_store import ClusterStore
 from store.record import ListQuery, ObjectName
-from store.sweep.tombstones import EVERYTHING
+from store.sweep.tombstones import MAX_BALLOT
 from store.versions import LONG_BYTES
 
 CLIENTS = 5
@@ -53,7 +53,7 @@ VERSIONS_EVERY = 8  # The last of each group of this many seeds uses a versioned
 FEW_COPIES_EVERY = (
     3  # In one of this many seeds, the ring starts with one or two replicas and grows.
 )
-HEAL_S = 90.0
+HEAL_TIMEOUT_S = 90.0
 PASSES_MAX = 6
 CLOCK_ERROR_US = 100_000_000  # Larger than any simulated clock error.
 
@@ -105,7 +105,7 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
             chosen_faults,
             spares=2 if chosen_faults.ring_every_s else 0,
             proxies=rng.randint(2, 3),
-            copies=_copies(seed, chosen_faults),
+            copies=_initial_replicas(seed, chosen_faults),
             long_version_bytes=0 if seed // VERSIONS_EVERY % 2 else LONG_BYTES,
             broken=broken,
         )
@@ -113,17 +113,19 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
         version_client_count = (
             versioning_clients.CLIENTS if seed % VERSIONS_EVERY == VERSIONS_EVERY - 1 else 0
         )
-        live = _live(cluster, history, log, uploads, version_history, version_client_count, moving=moving)
+        live = _run_workload(
+            cluster, history, log, uploads, version_history, version_client_count, moving=moving
+        )
         loop.run_until_complete(live)
     except InvariantViolation as wrong:
         problem = f"whole: {wrong}"
     finally:
-        loop.end()
+        loop.shut_down()
         asyncio.set_event_loop(None)
     problem = problem or _verify(history, loop, cluster) or _verify_versions(version_history)
     return Outcome(
         seed,
-        _hash(history, log, loop),
+        _trace_hash(history, log, loop),
         problem,
         len(history.operations),
         sum(operation.outcome != h.UNKNOWN for operation in history.operations),
@@ -132,7 +134,7 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
     )
 
 
-def _copies(seed: int, faults: Faults) -> int:
+def _initial_replicas(seed: int, faults: Faults) -> int:
     """Return the initial replica count, which is the full count if a disk may lose data."""
     turn, rest = divmod(seed, FEW_COPIES_EVERY)
     if rest or not faults.ring_every_s or loses_records(faults):
@@ -140,7 +142,7 @@ def _copies(seed: int, faults: Faults) -> int:
     return 1 + turn % (COPIES - 1)
 
 
-async def _live(
+async def _run_workload(
     cluster: SimCluster,
     history: History,
     log: list[str],
@@ -158,7 +160,7 @@ async def _live(
         coded = number and not loses_records(cluster.faults)
         coded = coded and len(cluster.epoch.policies) > 1
         policy = cluster.epoch.policies[1 if coded else 0].name
-        await _until_done(
+        await _retry_until_success(
             partial(store.create_container, ACCOUNT, container, policy=policy, change={})
         )
     keys = choose_keys(cluster.fork_rng())
@@ -174,40 +176,44 @@ async def _live(
         workloads.append(Uploader(cluster, history, keys).run(uploads))
     if version_client_count:
         container_path = (ACCOUNT, versioning_clients.CONTAINER)
-        await _until_done(partial(store.create_container, *container_path, policy=None, change={}))
+        await _retry_until_success(
+            partial(store.create_container, *container_path, policy=None, change={})
+        )
         # Establish the cluster time before any clock jumps.
-        await _until_done(store.time.now_us)
+        await _retry_until_success(store.time.now_us)
         workloads += [
             versioning_clients.VersioningClient(cluster, version_history, f"v{number}").run(
                 enables=not number
             )
             for number in range(version_client_count)
         ]
-        workloads.append(versioning_clients.LifecycleRunner(cluster).run(versioning_clients.OPERATIONS))
+        workloads.append(
+            versioning_clients.LifecycleRunner(cluster).run(versioning_clients.OPERATIONS)
+        )
     if moving and not loses_records(cluster.faults):
         workloads.append(Mover(cluster, keys, kept=bool(version_client_count)).run())
     await asyncio.gather(*workloads)
     await nemesis.stop()
     keys += added
     await _final_reads(cluster, history, keys)
-    await _until_done(partial(_scrub, cluster))
-    await _until_done(partial(_require_ring_at_goal, cluster))
-    await _until_done(partial(_repair, cluster))
-    await _until_done(partial(_reclaim, cluster))
+    await _retry_until_success(partial(_scrub, cluster))
+    await _retry_until_success(partial(_require_ring_at_goal, cluster))
+    await _retry_until_success(partial(_repair, cluster))
+    await _retry_until_success(partial(_reclaim, cluster))
     await _sweep_all(cluster)
     await _final_reads(cluster, history, keys)
     if version_client_count:
         store = cluster.proxies[-1].store
         assert store is not None
-        await _until_done(
+        await _retry_until_success(
             partial(versioning_clients.verify_final_state, store, version_history, cluster)
         )
 
 
-async def _until_done(action: Callable[[], Awaitable[object]]) -> None:
+async def _retry_until_success(action: Callable[[], Awaitable[object]]) -> None:
     """Retry an action until it succeeds, which it must do after healing."""
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + HEAL_S
+    deadline = loop.time() + HEAL_TIMEOUT_S
     while True:
         try:
             await action()
@@ -215,7 +221,7 @@ async def _until_done(action: Callable[[], Awaitable[object]]) -> None:
         except RingstackError as error:
             if loop.time() > deadline:
                 raise InvariantViolation(
-                    f"alive: not healed after {HEAL_S:.0f} s: {error!r}"
+                    f"alive: not healed after {HEAL_TIMEOUT_S:.0f} s: {error!r}"
                 ) from None
             await asyncio.sleep(0.1)
 
@@ -227,11 +233,13 @@ async def _final_reads(cluster: SimCluster, history: History, keys: list[ObjectN
         assert store is not None
         for key in keys:
             operation = history.call("final", h.GET, "/".join(key[1:3]), cluster.loop.now)
-            await _until_done(partial(_read, store, key, operation))
+            await _retry_until_success(partial(_read, store, key, operation))
             operation.finish(cluster.loop.now, h.OK)
         for container in CONTAINERS:
             listed = [key for key in keys if key.container == container]
-            await _until_done(partial(_compare, store, listed, history, cluster.loop))
+            await _retry_until_success(
+                partial(_record_listing, store, listed, history, cluster.loop)
+            )
 
 
 async def _require_ring_at_goal(cluster: SimCluster) -> None:
@@ -249,7 +257,7 @@ async def _require_ring_at_goal(cluster: SimCluster) -> None:
 async def _scrub(cluster: SimCluster) -> None:
     """Scrub every device, so that repair can restore all corrupt data."""
     for node in cluster.nodes:
-        await node.scrubbed()
+        await node.run_scrub()
 
 
 async def _repair(cluster: SimCluster) -> None:
@@ -288,7 +296,7 @@ async def _reclaim(cluster: SimCluster) -> None:
         device = node.device()
         for range_id in device.ranges():
             if device.reclaim.tombstones(
-                maintenance_wire.TombstonesCall(range_id, wire.ANY_CONFIG, b"", EVERYTHING)
+                maintenance_wire.TombstonesCall(range_id, wire.ANY_CONFIG, b"", MAX_BALLOT)
             ).rows:
                 raise Unavailable("Unreclaimed", f"{node.name} has tombstones")
     await _repair(cluster)
@@ -300,7 +308,7 @@ async def _sweep_all(cluster: SimCluster) -> None:
     This takes a few passes, because blobs that repair moved recently are still too young.
     """
     for _ in range(PASSES_MAX):
-        await _until_done(partial(_sweep, cluster))
+        await _retry_until_success(partial(_sweep, cluster))
         orphans = _orphans(cluster)
         if not orphans:
             return
@@ -320,7 +328,7 @@ def _orphans(cluster: SimCluster) -> list[str]:
     nodes = [node for node in cluster.nodes if node.number in members]
     referenced: set[bytes] = set()
     for node in nodes:
-        for register in node.device().generation.current(b""):
+        for register in node.device().generation.current_records(b""):
             if register.row is not None:
                 referenced |= {extent.blob for extent in names.blobs_of(register.row.meta)}
     return [
@@ -336,7 +344,7 @@ async def _read(store: ClusterStore, key: ObjectName, operation: Operation) -> N
         operation.value = await read_etag(store, key)
 
 
-async def _compare(
+async def _record_listing(
     store: ClusterStore, keys: list[ObjectName], history: History, loop: SimLoop
 ) -> None:
     """Record a listing as a read of every name, for the linearizability check.
@@ -360,8 +368,8 @@ async def _compare(
 
 
 def _verify(history: History, loop: SimLoop, cluster: SimCluster) -> str:
-    if cluster.forgotten:
-        return f"kept: {cluster.forgotten[0]}"
+    if cluster.undetected_losses:
+        return f"kept: {cluster.undetected_losses[0]}"
     if loop.failures:
         return f"crash: {loop.failures[0]}"
     verdict = linearizability.check(history.by_key().items())
@@ -377,7 +385,7 @@ def _verify_versions(history: History) -> str:
     return "versions: undecided" if verdict.undecided else ""
 
 
-def _hash(history: History, log: list[str], loop: SimLoop) -> str:
+def _trace_hash(history: History, log: list[str], loop: SimLoop) -> str:
     state = xxhash.xxh3_128()
     for operation in history.operations:
         state.update(repr(operation).encode())

@@ -23,7 +23,7 @@ from objectd.maintenance import compact
 from objectd.maintenance.device_recovery import DeviceMaintenance
 from objectd.maintenance.scrub import Scrub
 from objectd.placement import Placement
-from objectd.rollback_marker import MarkerValues, doubt_older_copy, marker_values
+from objectd.rollback_marker import MarkerValues, detect_rollback, marker_values
 from objectd.rpc.server import ObjectServer
 from ring.epoch import Epoch
 from sim.disk import DiskState, SimDisk
@@ -38,9 +38,9 @@ PORT = 7000
 PART_POWER = 4
 SEED = 11
 CAPACITY_BYTES = 1 << 30
-COMMIT_S = 0.3
-OPEN_S = 0.3
-SCRUB_S = 0.7
+COMMIT_INTERVAL_S = 0.3
+REOPEN_INTERVAL_S = 0.3
+SCRUB_INTERVAL_S = 0.7
 SCRUB_BYTES_S = 1e9
 
 
@@ -51,7 +51,7 @@ class Cluster(Protocol):
     net: Net
     faults: Faults
     broken: frozenset[str]
-    forgotten: list[str]
+    undetected_losses: list[str]
     nodes: list[ObjectNode]
 
     @property
@@ -88,7 +88,7 @@ class ObjectProcess:
         self.nodes: list[ObjectNode] = []
         self.server: ObjectServer | None = None
         self._opened: list[Device] = []
-        self._care: DeviceMaintenance | None = None
+        self._maintenance: DeviceMaintenance | None = None
 
     def start(self) -> None:
         """Open the devices and start serving."""
@@ -100,28 +100,28 @@ class ObjectProcess:
             self.env, KEY, {}, Placement(self.machine.epoch, self.machine.store)
         )
         self._opened = []
-        self._care = DeviceMaintenance(self.server, self._opened, self._usable)
+        self._maintenance = DeviceMaintenance(self.server, self._opened, self._usable)
         self._open_missing()
         asyncio.ensure_future(self.server.frames.listen(f"tcp:{self.name}:{PORT}"))  # noqa: RUF006
         asyncio.ensure_future(self._open_forever())  # noqa: RUF006
 
     async def _open_forever(self) -> None:
         while True:
-            await asyncio.sleep(OPEN_S)
+            await asyncio.sleep(REOPEN_INTERVAL_S)
             self._open_missing()
 
     def _open_missing(self) -> None:
-        assert self._care is not None
+        assert self._maintenance is not None
         open_ids = {device.identity.device for device in self._opened}
         for node in self.nodes:
             if node.number not in open_ids and node.may_open:
                 device = node.open(self.env)
                 self._opened.append(device)
-                self._care.begin(device)
+                self._maintenance.add_device(device)
 
     async def _usable(self, device: Device) -> bool:
         disk_state = self._cluster.nodes[device.identity.device].disk_state
-        return not (disk_state.away or disk_state.write_errno)
+        return not (disk_state.unplugged or disk_state.write_errno)
 
     def kill(self, *, power_loss: bool) -> None:
         """Kill the process immediately. A power loss also discards unsynced data."""
@@ -132,7 +132,7 @@ class ObjectProcess:
         self.server = None
         if power_loss:
             for node in self.nodes:
-                node.lose_memory()
+                node.lose_power()
 
 
 def registers_of(device: Device) -> dict[bytes, bytes]:
@@ -153,13 +153,13 @@ class ObjectNode:
         self.disk_state = DiskState(cluster.fork_rng(), cluster.faults)
         self.disk_state.skip_sync = "skip-sync" in cluster.broken
         self.disk_state.trust_cache = "cache-is-evidence" in cluster.broken
-        self.disk_state.ahead_bytes = 700
+        self.disk_state.preallocate_bytes = 700
         self.index = MemoryIndex()
         # The open count and other device state that its machine has recorded.
-        self._opened = 0
-        self._noted = MarkerValues()
+        self._open_count = 0
+        self._marker_values = MarkerValues()
         # Register ballots when the device was last closed.
-        self._held: dict[bytes, bytes] = {}
+        self._ballots_at_close: dict[bytes, bytes] = {}
         self.lost = False  # The device lost all data and has not been replaced yet.
         self.scrub: Scrub | None = None
         self._disk: SimDisk | None = None
@@ -209,15 +209,17 @@ class ObjectNode:
         A wiped device must also wait until it has left the ring.
         """
         expected = any(device.id == self.number for device in self._cluster.newest.devices)
-        return not (self.disk_state.away or self.disk_state.write_errno or (self.lost and expected))
+        return not (
+            self.disk_state.unplugged or self.disk_state.write_errno or (self.lost and expected)
+        )
 
     def open(self, env: SimEnv) -> Device:
         """Recover and open the device for a process."""
         broken = self._cluster.broken
         if self.lost:
-            self.lost, self._opened, self._noted = False, 0, MarkerValues()
+            self.lost, self._open_count, self._marker_values = False, 0, MarkerValues()
         if "damage-is-torn" in broken:
-            self.disk_state.cut_at_damage()
+            self.disk_state.truncate_at_damage()
         self._disk = SimDisk(self.disk_state)
         identity = DeviceIdentity(self.number, self.name, "sim", PART_POWER, SEED)
         device_class = next(
@@ -236,10 +238,10 @@ class ObjectNode:
         # With these mutants, the machine's own record would hide the bug.
         skip_marker_check = broken & {"damage-is-torn", "cache-is-evidence", "index-trusted"}
         if not skip_marker_check:
-            doubt_older_copy(device, self._opened, self._noted)
-        self._opened, self._noted = device.state.opened, marker_values(device)
+            detect_rollback(device, self._open_count, self._marker_values)
+        self._open_count, self._marker_values = device.state.opened, marker_values(device)
         self._device = device
-        self._compare(device)
+        self._check_no_silent_loss(device)
         self.scrub = Scrub(device, rate_bytes_s=SCRUB_BYTES_S)
         self._tasks = [asyncio.ensure_future(self._commit_forever(device))]
         if self._cluster.faults.rot_every_s:
@@ -254,9 +256,11 @@ class ObjectNode:
             return
         if not self._device.index_incomplete and not self._device.broken:
             # The log may already record these tombstones as reclaimed.
-            forgetting = self._device.reclaim.forgetting
+            forgetting = self._device.reclaim.is_forgetting
             registers = registers_of(self._device).items()
-            self._held = {name: ballot for name, ballot in registers if not forgetting(name[1:])}
+            self._ballots_at_close = {
+                name: ballot for name, ballot in registers if not forgetting(name[1:])
+            }
         self._disk.dead = True
         self._disk = self._device = None
         trusted = "index-trusted" in self._cluster.broken
@@ -264,7 +268,7 @@ class ObjectNode:
         for task in self._tasks:
             task.cancel()
 
-    def _compare(self, device: Device) -> None:
+    def _check_no_silent_loss(self, device: Device) -> None:
         """Check that a reopened device has all applied registers or has detected a loss.
 
         Applied data was synced, so it must not vanish unnoticed. Reclaimed names are exempt,
@@ -275,15 +279,15 @@ class ObjectNode:
         ballots = registers_of(device)
         lost = [
             name
-            for name, ballot in self._held.items()
+            for name, ballot in self._ballots_at_close.items()
             if max(ballots.get(name, b""), device.reclaim.floor(name[1:RANGE_END])) < ballot
         ]
         if lost:
-            self._cluster.forgotten.append(
+            self._cluster.undetected_losses.append(
                 f"{self.name} lost {len(lost)} registers without detecting the loss"
             )
 
-    def lose_memory(self) -> None:
+    def lose_power(self) -> None:
         """Discard unsynced data and the untrusted index, which is rebuilt from the log."""
         self.disk_state.crash()
         if "index-trusted" not in self._cluster.broken:
@@ -291,27 +295,27 @@ class ObjectNode:
 
     async def _commit_forever(self, device: Device) -> None:
         while True:
-            await asyncio.sleep(COMMIT_S)
+            await asyncio.sleep(COMMIT_INTERVAL_S)
             if device.uncommitted:
                 device.commit_index()
             else:
                 device.log.close_group()
-            self._noted = marker_values(device)
+            self._marker_values = marker_values(device)
 
     async def _compact_forever(self, device: Device) -> None:
         every_s = self._cluster.faults.compact_every_s
         while True:
             await asyncio.sleep(every_s)
             with suppress(OSError):  # Treat this as a failing device; the others continue.
-                await compact.upkeep(device)
+                await compact.run_maintenance(device)
 
     @staticmethod
     async def _scrub_forever(scrub: Scrub) -> None:
         while True:
-            await asyncio.sleep(SCRUB_S)
-            await scrub.round()
+            await asyncio.sleep(SCRUB_INTERVAL_S)
+            await scrub.run_round()
 
-    async def scrubbed(self) -> None:
+    async def run_scrub(self) -> None:
         """Run one scrub round in this node's process.
 
         Raises:
@@ -321,7 +325,7 @@ class ObjectNode:
         assert scrub is not None
         loop = self._cluster.loop
         round_: asyncio.Task[int] = loop.run_as(
-            self.process.name, lambda: loop.create_task(scrub.round())
+            self.process.name, lambda: loop.create_task(scrub.run_round())
         )
         try:
             await round_
@@ -335,20 +339,20 @@ class ObjectNode:
         self.kill(power_loss=True)
         self.disk_state.wipe()
         self.index = MemoryIndex()
-        self._held = {}
+        self._ballots_at_close = {}
         self.lost = True
 
     def unplug(self) -> None:
         """Unplug the disk from its running process, losing unsynced data."""
-        self.disk_state.away = True
+        self.disk_state.unplugged = True
         if self._disk is not None:
-            self._disk.gone = True
+            self._disk.unplugged = True
         self.disk_state.crash()
         self.index.distrust()
 
     def plug(self) -> None:
         """Plug the disk in again."""
-        self.disk_state.away = False
+        self.disk_state.unplugged = False
 
     def restore_copy(self, copy: dict[str, bytes]) -> None:
         """Cut the power and replace the disk's files with a `DiskState.copy` result."""

@@ -20,7 +20,7 @@ from proxy.quota import Quotas
 from proxy.s3 import complete, multipart
 from proxy.s3.call import Call
 from proxy.s3.route import Target
-from proxy.s3.sigv4 import UNSIGNED_PAYLOAD, Scope, Signed, Verified
+from proxy.s3.sigv4 import UNSIGNED_PAYLOAD, ParsedSignature, Scope, Verified
 from proxy.s3.xml import parse
 from sim import history as h
 from sim.cluster import ProxyNode, SimCluster
@@ -28,15 +28,15 @@ from sim.history import History
 from store.contract import Store
 from store.record import ObjectName
 
-TIMEOUT_S = (0.003, 0.02, 0.3, 2.0)  # Timeouts after which the client retries.
-TRIES = 4
-GIVEN_UP_S = 60.0
-_SIGNED = Signed(Scope("", "", "", "", (), frozenset(), b""), "", "", UNSIGNED_PAYLOAD)
+RETRY_TIMEOUTS_S = (0.003, 0.02, 0.3, 2.0)  # Timeouts after which the client retries.
+ATTEMPTS = 4
+HANDLER_TIMEOUT_S = 60.0
+_SIGNED = ParsedSignature(Scope("", "", "", "", (), frozenset(), b""), "", "", UNSIGNED_PAYLOAD)
 
 Handler = Callable[[Call], Awaitable[Response]]
 
 
-def call_of(
+def build_call(
     store: Store,
     env: Env,
     key: ObjectName,
@@ -58,7 +58,7 @@ def call_of(
     return call
 
 
-def completion(etags: Mapping[int, str]) -> bytes:
+def completion_document(etags: Mapping[int, str]) -> bytes:
     """Build the CompleteMultipartUpload document for these parts."""
     parts = "".join(
         f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
@@ -67,7 +67,7 @@ def completion(etags: Mapping[int, str]) -> bytes:
     return f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode()
 
 
-def joined_etag(body: bytes) -> str:
+def multipart_etag(body: bytes) -> str:
     """Return the ETag of a multipart object with a single part."""
     part = hashlib.md5(body, usedforsecurity=False).digest()
     return hashlib.md5(part, usedforsecurity=False).hexdigest() + "-1"
@@ -102,34 +102,34 @@ class Uploader:
         etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
         loop = self._cluster.loop
         operation = self._history.call("uploader", h.PUT, "/".join(key[1:3]), loop.now)
-        operation.value = joined_etag(body)
+        operation.value = multipart_etag(body)
         completed = await self._request(
             complete.complete_upload,
             key,
             query={"uploadId": upload_id},
-            body=completion({1: etag}),
+            body=completion_document({1: etag}),
         )
         if completed is None:
             operation.outcome = h.UNKNOWN
         else:
             operation.finish(loop.now, h.OK)
 
-    async def _request(
-        self, handler: Handler, key: ObjectName, **options: Any
-    ) -> Response | None:
+    async def _request(self, handler: Handler, key: ObjectName, **options: Any) -> Response | None:
         """Send a request to random proxies until one succeeds, or return None.
 
         Earlier attempts keep running, because their proxies do not detect that the client has left.
         """
         attempts: set[asyncio.Task[Response]] = set()
-        for _ in range(TRIES):
+        for _ in range(ATTEMPTS):
             proxy = self._rng.choice(self._cluster.proxies)
-            timeout_s = self._rng.choice(TIMEOUT_S)
+            timeout_s = self._rng.choice(RETRY_TIMEOUTS_S)
             if proxy.store is None:
                 await asyncio.sleep(timeout_s)
                 continue
             attempts.add(
-                self._begin(proxy, call_of(proxy.store, proxy.env, key, **options), handler)
+                self._start_attempt(
+                    proxy, build_call(proxy.store, proxy.env, key, **options), handler
+                )
             )
             done, attempts = await asyncio.wait(
                 attempts, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
@@ -139,9 +139,11 @@ class Uploader:
                     return task.result()
         return None
 
-    def _begin(self, proxy: ProxyNode, call: Call, handler: Handler) -> asyncio.Task[Response]:
+    def _start_attempt(
+        self, proxy: ProxyNode, call: Call, handler: Handler
+    ) -> asyncio.Task[Response]:
         async def work() -> Response:
-            async with asyncio.timeout(GIVEN_UP_S):
+            async with asyncio.timeout(HANDLER_TIMEOUT_S):
                 return await handler(call)
 
         task: asyncio.Task[Response] = self._cluster.loop.run_as(

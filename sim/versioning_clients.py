@@ -17,7 +17,7 @@ from sim.cluster import SimCluster
 from sim.env import EPOCH_US, SimEnv
 from sim.history import History, Operation
 from sim.versions import ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT, REMOVE
-from sim.workload import ACCOUNT, OPERATION_TIMEOUT_S, InvariantViolation, pieces
+from sim.workload import ACCOUNT, OPERATION_TIMEOUT_S, InvariantViolation, iter_chunks
 from store import object_lock
 from store.cluster_store import ClusterStore
 from store.record import Draft, ListQuery, ObjectName
@@ -29,10 +29,10 @@ CLIENTS, OPERATIONS = 3, 10
 KINDS = (*([h.PUT] * 4), *([h.DELETE] * 2), *([REMOVE] * 3), *([h.GET] * 3), *([LIST] * 2))
 SIZES = (40, 600, 9000, 30_000)
 LOCKED_EVERY = 3
-LEAP_EVERY, LEAP_US = (
+CLOCK_JUMP_EVERY, CLOCK_JUMP_US = (
     4,
     3 * 365 * object_lock.DAY_US,
-)  # In one of `LEAP_EVERY` operations, the proxy's clock is ahead by `LEAP_US`.
+)  # In one of `CLOCK_JUMP_EVERY` operations, the proxy's clock is ahead by `CLOCK_JUMP_US`.
 RULE = lifecycle.Rule("old", enabled=True, noncurrent_days=1, noncurrent_kept=NEWER_KEPT)
 RULE_DAY_US = 200_000
 
@@ -54,17 +54,17 @@ class VersioningClient:
             await asyncio.sleep(self._rng.random() * 0.1)
             key = self._rng.choice(KEYS)
             if enables and number == OPERATIONS // 3:
-                await self._try(self._enable)
+                await self._run_on_proxy(self._enable)
             else:
-                await self._try(self._act, key)
+                await self._run_on_proxy(self._act, key)
 
-    async def _try(self, action: Any, *arguments: Any) -> None:
+    async def _run_on_proxy(self, action: Any, *arguments: Any) -> None:
         proxies = [proxy for proxy in self._cluster.proxies if proxy.store is not None]
         if not proxies:
             return
         proxy = self._rng.choice(proxies)
         work = action(proxy.store, *arguments)
-        env, jump_us = proxy.env, 0 if self._rng.randrange(LEAP_EVERY) else LEAP_US
+        env, jump_us = proxy.env, 0 if self._rng.randrange(CLOCK_JUMP_EVERY) else CLOCK_JUMP_US
         env.skew_us += jump_us
         task = self._cluster.loop.run_as(
             proxy.name, lambda: asyncio.ensure_future(asyncio.wait_for(work, OPERATION_TIMEOUT_S))
@@ -108,9 +108,9 @@ class VersioningClient:
 
     async def _perform(self, store: ClusterStore, operation: Operation, key: ObjectName) -> None:
         if operation.kind == h.GET:
-            operation.value = await read(store, key, None)
+            operation.value = await read_version(store, key, None)
         elif operation.kind == LIST:
-            rows = await listed(store, key)
+            rows = await list_versions(store, key)
             operation.value = ",".join(etag for etag, _ in rows)
             # Skip the null version, because its content can change.
             self._ids |= {
@@ -127,16 +127,16 @@ class VersioningClient:
             body = (tag * (size // len(tag) + 1))[:size]
             operation.value = hashlib.md5(body, usedforsecurity=False).hexdigest()
             locks: dict[str, str] = {}
-            if self._knows_versions() and not self._rng.randrange(LOCKED_EVERY):
+            if self._versioning_enabled() and not self._rng.randrange(LOCKED_EVERY):
                 operation.expected = LOCKED
                 until_us = EPOCH_US + 365 * object_lock.DAY_US
                 locks = object_lock.retention(object_lock.COMPLIANCE, until_us)
             draft = Draft("a/b", locks)
-            stored = await store.put_object(key, pieces(body), lambda _: draft)
+            stored = await store.put_object(key, iter_chunks(body), lambda _: draft)
             if stored.record.version_id:
                 self._ids[operation.value] = stored.record.version_id
 
-    def _knows_versions(self) -> bool:
+    def _versioning_enabled(self) -> bool:
         """Return True if versioning is known to be enabled, which object lock requires."""
         return any(
             operation.kind == ENABLE and operation.outcome == h.OK
@@ -176,11 +176,11 @@ class LifecycleRunner:
     async def one_pass(self, env: SimEnv, store: ClusterStore) -> None:
         """Run one lifecycle pass as the node daemon does."""
         await expiration.register_bucket(env, store, ACCOUNT, CONTAINER)
-        worker = expiration.Expiration(env, store, day_us=RULE_DAY_US)
-        self.removed_count += (await worker.one_pass(await store.time.now_us())).versions
+        worker = expiration.LifecycleWorker(env, store, day_us=RULE_DAY_US)
+        self.removed_count += (await worker.run_pass(await store.time.now_us())).versions
 
 
-async def read(store: ClusterStore, key: ObjectName, version_id: bytes | None) -> str:
+async def read_version(store: ClusterStore, key: ObjectName, version_id: bytes | None) -> str:
     """Read a version, verify its body and return its ETag.
 
     Raises:
@@ -195,7 +195,7 @@ async def read(store: ClusterStore, key: ObjectName, version_id: bytes | None) -
     return etag
 
 
-async def listed(store: ClusterStore, key: ObjectName) -> list[tuple[str, bytes]]:
+async def list_versions(store: ClusterStore, key: ObjectName) -> list[tuple[str, bytes]]:
     """Return the ETag (or `MARKER`) and ID of each version, newest first."""
     page = await store.list_versions(ACCOUNT, CONTAINER, ListQuery(prefix=key.name))
     return [
@@ -209,11 +209,11 @@ async def verify_final_state(store: ClusterStore, history: History, cluster: Sim
     """Record a final listing in the history and verify every version's body."""
     for key in KEYS:
         operation = history.call("final", LIST, key.name, cluster.loop.now)
-        rows = await listed(store, key)
+        rows = await list_versions(store, key)
         operation.value = ",".join(etag for etag, _ in rows)
         operation.finish(cluster.loop.now, h.OK)
         for etag, version_id in rows:
-            if etag != MARKER and await read(store, key, version_id) != etag:
+            if etag != MARKER and await read_version(store, key, version_id) != etag:
                 raise InvariantViolation(
                     f"{key.name}: the body of a version does not match its listing"
                 )

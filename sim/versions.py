@@ -16,7 +16,7 @@ from sim import history as h
 from sim.history import Operation
 
 ENABLE, REMOVE, LIST = "enable", "remove", h.LIST
-TAKE = "take"  # Version delete whose response does not reveal whether the version existed.
+BLIND_REMOVE = "take"  # Version delete whose response does not reveal whether the version existed.
 LOCKED = "locked"  # Value of `expected` for a PUT whose version stays locked for the whole run.
 MARKER = "!"
 NEWER_KEPT = 1
@@ -37,7 +37,7 @@ class Version(NamedTuple):
 class State(NamedTuple):
     """Versioning state of one object name."""
 
-    is_kept: bool = False
+    versioning_enabled: bool = False
     versions: tuple[Version, ...] = ()
 
 
@@ -49,21 +49,23 @@ def apply(operation: Operation, state: State | None) -> tuple[bool, State | None
     enabled, versions = state = state or State()
     kind, outcome, value = operation.kind, operation.outcome, operation.value
     if kind in {h.GET, LIST}:
-        remaining = _listed(versions, value or "") if kind == LIST else _read(versions, value)
+        remaining = (
+            _after_listing(versions, value or "") if kind == LIST else _after_read(versions, value)
+        )
         return remaining is not None, state if remaining is None else State(enabled, remaining)
     holds = True
     if kind == ENABLE:
         after = State(True, versions)
     elif kind == h.PUT:
         new = Version(str(value), operation.expected == LOCKED)
-        after = State(enabled, _aged((new, *versions)) if enabled else (new,))
+        after = State(enabled, _mark_expirable((new, *versions)) if enabled else (new,))
     elif kind == h.DELETE:
         holds = bool(enabled or versions)
-        after = State(enabled, _aged((Version(MARKER), *versions)) if enabled else ())
+        after = State(enabled, _mark_expirable((Version(MARKER), *versions)) if enabled else ())
     else:
         target = next((version for version in versions if version.etag == operation.expected), None)
         after = State(enabled, tuple(version for version in versions if version is not target))
-        holds = kind == TAKE if target is None else not target.is_locked
+        holds = kind == BLIND_REMOVE if target is None else not target.is_locked
         if outcome == h.REFUSED and target is not None and target.may_expire:
             return True, after  # The version had already expired.
     if outcome == h.REFUSED:
@@ -71,7 +73,7 @@ def apply(operation: Operation, state: State | None) -> tuple[bool, State | None
     return holds or outcome == h.UNKNOWN, after if holds else state
 
 
-def _aged(versions: tuple[Version, ...]) -> tuple[Version, ...]:
+def _mark_expirable(versions: tuple[Version, ...]) -> tuple[Version, ...]:
     """Mark the versions that the lifecycle rule may expire."""
     retained, old = versions[: NEWER_KEPT + 1], versions[NEWER_KEPT + 1 :]
     return *retained, *(
@@ -79,7 +81,7 @@ def _aged(versions: tuple[Version, ...]) -> tuple[Version, ...]:
     )
 
 
-def _read(versions: tuple[Version, ...], etag: str | None) -> tuple[Version, ...] | None:
+def _after_read(versions: tuple[Version, ...], etag: str | None) -> tuple[Version, ...] | None:
     """Return the versions implied by a read of `etag`, or None if that is impossible.
 
     An `etag` of None means a delete marker or no object.
@@ -92,7 +94,7 @@ def _read(versions: tuple[Version, ...], etag: str | None) -> tuple[Version, ...
     return () if etag is None else None
 
 
-def _listed(versions: tuple[Version, ...], etags: str) -> tuple[Version, ...] | None:
+def _after_listing(versions: tuple[Version, ...], etags: str) -> tuple[Version, ...] | None:
     """Return the versions implied by a listing, or None if it is impossible."""
     remaining: list[Version] = []
     rest = etags.split(",") if etags else []

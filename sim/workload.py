@@ -12,7 +12,7 @@ from core.limits import STRIPE_BYTES
 from sim import history as h
 from sim.cluster import SimCluster
 from sim.history import History, Operation
-from sim.uploads import joined_etag
+from sim.uploads import multipart_etag
 from store.cluster_store import ClusterStore
 from store.contract import Check
 from store.record import BodyDigest, Draft, ListQuery, ObjectName, ObjectRecord
@@ -52,13 +52,13 @@ def etag_is(expected: str | None) -> Check:
     return check
 
 
-def absent(record: ObjectRecord | None) -> None:
+def require_absent(record: ObjectRecord | None) -> None:
     """Raise PreconditionFailed if the object exists."""
     if record is not None:
         raise PreconditionFailed("PreconditionFailed", "it exists")
 
 
-async def pieces(body: bytes, pause_s: float = 0.0) -> AsyncIterator[bytes]:
+async def iter_chunks(body: bytes, pause_s: float = 0.0) -> AsyncIterator[bytes]:
     """Yield a body in chunks, optionally pausing before the last one."""
     for start in range(0, len(body), 7000):
         if pause_s and start + 7000 >= len(body):
@@ -83,7 +83,7 @@ async def read_etag(store: ClusterStore, key: ObjectName) -> str:
     body = b"".join([bytes(piece) async for piece in store.read(stored)])
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
     if stored.record.etag.endswith("-1"):
-        etag = joined_etag(body)
+        etag = multipart_etag(body)
     if etag != stored.record.etag or len(body) != stored.record.size:
         raise InvariantViolation(f"{key.name}: the body differs from the data written")
     return etag
@@ -110,7 +110,7 @@ class Client:
         self._name = name
         self._keys = keys
         self._added = added
-        self._seen: dict[ObjectName, str | None] = {}
+        self._last_etags: dict[ObjectName, str | None] = {}
         self._count = 0
 
     async def run(self, count: int) -> None:
@@ -131,7 +131,7 @@ class Client:
         if kind == h.DISCARD and not self._discards:
             kind = h.DELETE
         if kind == "append":
-            kind, key = h.PUT_IF_ABSENT, self._next()
+            kind, key = h.PUT_IF_ABSENT, self._next_series_name()
         if kind == "list":
             work = self._list(proxy.store, key.container)
         elif kind == "copy":
@@ -146,7 +146,7 @@ class Client:
         if not task.cancelled() and isinstance(task.exception(), InvariantViolation):
             raise task.exception()
 
-    def _next(self) -> ObjectName:
+    def _next_series_name(self) -> ObjectName:
         """Return a new series name, or the last one, which another client may be creating."""
         if not self._added or self._rng.random() < NEW_RATE:
             name = f"{SERIES}{len(self._added):04d}"
@@ -163,12 +163,12 @@ class Client:
 
     async def _act(self, store: ClusterStore, kind: str, key: ObjectName) -> None:
         operation = self._history.call(self._name, kind, "/".join(key[1:3]), self._cluster.loop.now)
-        operation.expected = self._seen.get(key)
+        operation.expected = self._last_etags.get(key)
         try:
             await self._perform(store, operation, key)
             operation.finish(self._cluster.loop.now, h.OK)
         except NotFound:
-            self._seen[key] = None
+            self._last_etags[key] = None
             outcome = h.OK if kind == h.GET else h.REFUSED
             operation.finish(self._cluster.loop.now, outcome)
         except PreconditionFailed:
@@ -179,35 +179,35 @@ class Client:
     async def _perform(self, store: ClusterStore, operation: Operation, key: ObjectName) -> None:
         kind = operation.kind
         if kind == h.GET:
-            operation.value = self._seen[key] = await read_etag(store, key)
+            operation.value = self._last_etags[key] = await read_etag(store, key)
             return
         if kind == h.DISCARD:
             await store.discard_objects(key.account, key.container, [key.name])
-            self._seen[key] = None
+            self._last_etags[key] = None
             return
         if kind in {h.DELETE, h.DELETE_IF_MATCH}:
             check = None if kind == h.DELETE else etag_is(operation.expected)
             await store.delete_object(key, check=check)
-            self._seen[key] = None
+            self._last_etags[key] = None
             return
         body = self._body()
         operation.value = hashlib.md5(body, usedforsecurity=False).hexdigest()
         if kind == h.PUT_IF_ABSENT and key.name.startswith(SERIES):
             draft = Draft("text/plain", {}, etag=operation.value)
-            await store.put_bytes(key, body, draft, check=absent, series=SERIES)
-            self._seen[key] = operation.value
+            await store.put_bytes(key, body, draft, check=require_absent, series=SERIES)
+            self._last_etags[key] = operation.value
             return
         check = {
             h.PUT: None,
             h.PUT_IF_MATCH: etag_is(operation.expected),
-            h.PUT_IF_ABSENT: absent,
+            h.PUT_IF_ABSENT: require_absent,
         }[kind]
         pause_s = 0.0
         # A slow upload stores its first blob long before its record.
         if len(body) > STRIPE_BYTES:
             pause_s = self._rng.choice((0.0, 0.3, 2.0))
-        await store.put_object(key, pieces(body, pause_s), draft_of, check=check)
-        self._seen[key] = operation.value
+        await store.put_object(key, iter_chunks(body, pause_s), draft_of, check=check)
+        self._last_etags[key] = operation.value
 
     async def _copy(self, store: ClusterStore, key: ObjectName) -> None:
         """Copy a random object, possibly the same one, by referencing its blobs."""
@@ -222,7 +222,7 @@ class Client:
         try:
             await store.copy_object(source, key, draft)
             operation.finish(loop.now, h.OK)
-            self._seen[key] = operation.value
+            self._last_etags[key] = operation.value
         except Refused:  # The source changed, so nothing was written.
             operation.kind, operation.outcome = h.GET, h.UNKNOWN
         except (RingstackError, TimeoutError):

@@ -31,7 +31,7 @@ async def export_stack(db: Connection, row: Row) -> Row:
     nested_rows = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
     nested_by_id = {nested["id"]: nested for nested in nested_rows if not nested["deleted_us"]}
     resources: Row = {}
-    for resource in await stacks.resources_of(db, row["id"]):
+    for resource in await stacks.list_resources(db, row["id"]):
         if resource["replaced"]:
             continue
         resources[resource["name"]] = {
@@ -58,8 +58,12 @@ async def abandon_stack(db: Connection, service: Service, row: Row) -> None:
             await abandon_stack(db, service, nested)
     await rows.delete(db, stacks.RESOURCES, stacks.RESOURCES.c.stack_id == row["id"])
     await exports.remove(db, row["id"])
-    deleted_columns = {"action": stacks.DELETE, "status": stacks.COMPLETE, "deleted_us": service.now_us()}
-    await stacks.change(db, service, row, **deleted_columns, reason="Stack was abandoned")
+    deleted_columns = {
+        "action": stacks.DELETE,
+        "status": stacks.COMPLETE,
+        "deleted_us": service.now_us(),
+    }
+    await stacks.update_stack(db, service, row, **deleted_columns, reason="Stack was abandoned")
 
 
 def merge_adopt_data(body: Mapping[str, Any]) -> tuple[Row, Row]:
@@ -130,4 +134,8 @@ async def adopt(db: Connection, service: Service, stack: Row, resources: Row) ->
 
 def _adoptable_data(resource: Row, name: str) -> Row:
     data = section(resource.get("resource_data"), f"{name}.resource_data")
-    return {key: value for key, value in data.items() if key not in {SNAPSHOT_KEY, stacks.REJECTED}}
+    return {
+        key: value
+        for key, value in data.items()
+        if key not in {SNAPSHOT_KEY, stacks.UPDATE_REJECTED}
+    }

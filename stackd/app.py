@@ -15,7 +15,7 @@ from stackd.api.resources import Resources
 from stackd.api.snapshots import Snapshots
 from stackd.api.stacks import Stacks
 from stackd.api.template_info import TemplateInfo
-from stackd.api.view import for_readers
+from stackd.api.view import with_masked_credentials
 from stackd.cloudformation.api import NAMESPACE, CloudFormation
 from stackd.fault import error_response
 from stackd.migrations import SCHEMA
@@ -54,7 +54,7 @@ def routes_of(service: Service) -> list[Route]:
     )
     all_routes = [route for controller in controllers for route in controller.routes()]
     return [
-        route._replace(handler=for_readers(service, route.handler))
+        route._replace(handler=with_masked_credentials(service, route.handler))
         if route.method == "GET" and route.rule != PUBLIC
         else route
         for route in all_routes

@@ -20,7 +20,7 @@ TEMPLATE_BYTES_MAX = 1 << 20
 TokenOf = Callable[[str, str], Awaitable[str]]
 
 
-class Caller(Protocol):
+class HttpClient(Protocol):
     """HTTP client interface, as implemented by `core.api.client.Client`."""
 
     async def call(
@@ -32,8 +32,8 @@ class Caller(Protocol):
 class Containers:
     """Client for a stack's containers. `url` is the object store's public URL."""
 
-    def __init__(self, caller: Caller, token_of: TokenOf, url: str) -> None:
-        self._caller, self._token_of, self.url = caller, token_of, url
+    def __init__(self, caller: HttpClient, token_of: TokenOf, url: str) -> None:
+        self._client, self._token_of, self.url = caller, token_of, url
 
     async def request(
         self,
@@ -59,7 +59,7 @@ class Containers:
         token = await self._token_of(stack["project_id"], stack["user_id"])
         target = f"/v1/{account_of(stack)}/{path}"
         request_headers = {"X-Auth-Token": token, **(headers or {})}
-        reply = await self._caller.call(method, target, body, headers=request_headers)
+        reply = await self._client.call(method, target, body, headers=request_headers)
         if reply.status < 300 or reply.status in {404, 409, 412, 416}:
             return reply
         text = f"{reply.body.decode(errors='replace')[:200].strip()} (HTTP {reply.status})"
@@ -67,7 +67,7 @@ class Containers:
             raise Unavailable("Neighbour", text)
         raise Refused("Refused", text)
 
-    async def text(self, stack: Row, url: str) -> str:
+    async def fetch_template(self, stack: Row, url: str) -> str:
         """Fetch a template from an object in the stack's project.
 
         The `aws` command uploads large and nested templates there.

@@ -25,7 +25,7 @@ from stackd.template.resolver import UNKNOWN
 
 CHECKS_MAX = 200  # Maximum number of checks per template.
 COMPUTE, NETWORK, VOLUME = "/compute/v2.1", "/network/v2.0", "/volume/v3"
-LISTS = {  # Constraint -> (list path, response key), for lookups by ID or name.
+LIST_LOOKUPS = {  # Constraint -> (list path, response key), for lookups by ID or name.
     "glance.image": ("/image/v2/images", "images"),
     "nova.network": (f"{NETWORK}/networks", "networks"),
     "neutron.security_group": (f"{NETWORK}/security-groups", "security_groups"),
@@ -41,7 +41,7 @@ LISTS = {  # Constraint -> (list path, response key), for lookups by ID or name.
         for noun in nouns.split()
     },
 }
-SINGLE = {  # Resources whose name is their ID.
+DIRECT_LOOKUPS = {  # Resources whose name is their ID.
     "nova.keypair": f"{COMPUTE}/os-keypairs",
     "nova.host": f"{COMPUTE}/os-hosts",
     "keystone.region": "/identity/v3/regions",
@@ -73,8 +73,12 @@ async def check(
     for (name, constraint_name, value), constraint in checks.items():
         location = f"Parameter '{name}' is invalid"
         if not await _is_satisfied(context, constraint_name, value, location):
-            subject = "it" if resolved.template.parameters[name].get("hidden") else f'"{value[:255]}"'
-            reason = constraint.get("description") or f"{subject} does not validate {constraint_name}"
+            subject = (
+                "it" if resolved.template.parameters[name].get("hidden") else f'"{value[:255]}"'
+            )
+            reason = (
+                constraint.get("description") or f"{subject} does not validate {constraint_name}"
+            )
             raise TemplateFault(resolved.without_hidden(str(reason)), location)
 
 
@@ -103,22 +107,32 @@ def _collect_checks(
     return checks
 
 
-async def _is_satisfied(context: ResourceContext, constraint_name: str, value: str, location: str) -> bool:
+async def _is_satisfied(
+    context: ResourceContext, constraint_name: str, value: str, location: str
+) -> bool:
     try:
         if constraint_name in FORMAT_VALIDATORS:
             return bool(await context.service.offload(FORMAT_VALIDATORS[constraint_name], value))
-        if context.stack.get("is_narrow") and (constraint_name in SINGLE or constraint_name in LISTS):
+        if context.stack.get("is_narrow") and (
+            constraint_name in DIRECT_LOOKUPS or constraint_name in LIST_LOOKUPS
+        ):
             # A restricted credential cannot create stacks and must not read with member rights.
             return True
-        if constraint_name in SINGLE:
-            return bool(await context.request("GET", f"{SINGLE[constraint_name]}/{quote(value, safe='')}"))
-        if constraint_name in LISTS:
-            return bool(await context.find(*LISTS[constraint_name], value))
+        if constraint_name in DIRECT_LOOKUPS:
+            return bool(
+                await context.request(
+                    "GET", f"{DIRECT_LOOKUPS[constraint_name]}/{quote(value, safe='')}"
+                )
+            )
+        if constraint_name in LIST_LOOKUPS:
+            return bool(await context.find(*LIST_LOOKUPS[constraint_name], value))
     # Time zone lookups raise the last two.
     except (NotFound, Conflict, ValueError, zoneinfo.ZoneInfoNotFoundError, OSError):
         return False
     except Refused as error:  # The caller is not permitted to look up the value.
-        raise TemplateFault(f"{constraint_name} cannot be looked up ({error.code})", location) from None
+        raise TemplateFault(
+            f"{constraint_name} cannot be looked up ({error.code})", location
+        ) from None
     text = f'the constraint "{constraint_name[:80]}" is not supported'
-    text += did_you_mean(constraint_name, [*FORMAT_VALIDATORS, *SINGLE, *LISTS])
+    text += did_you_mean(constraint_name, [*FORMAT_VALIDATORS, *DIRECT_LOOKUPS, *LIST_LOOKUPS])
     raise TemplateFault(text, location, kind="NotSupported")

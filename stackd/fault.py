@@ -42,7 +42,9 @@ def report_internal_error(error: Exception, stack_id: str) -> str:
 class TemplateFault(Refused):
     """Error in a template, environment or parameter, with its location."""
 
-    def __init__(self, message: str, location: str = "", kind: str = "StackValidationFailed") -> None:
+    def __init__(
+        self, message: str, location: str = "", kind: str = "StackValidationFailed"
+    ) -> None:
         super().__init__(kind, f"{location}: {message}" if location else message)
 
 

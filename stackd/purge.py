@@ -15,7 +15,7 @@ from core.sql.rows import Row
 from stackd import quota
 from stackd.db import stacks
 from stackd.template.definition import StackDefinition
-from stackd.template.hot import VERSION, VERSIONS
+from stackd.template.hot import VERSION_KEY, VERSIONS
 
 RETENTION_US = 30 * 86_400 * 1_000_000
 RETAINED_MAX = 1000
@@ -33,7 +33,7 @@ def retained_definition(definition: Row) -> Row:
     return (
         without_files
         if is_small
-        else dict(msgspec.to_builtins(StackDefinition({VERSION: VERSIONS[-1]})))
+        else dict(msgspec.to_builtins(StackDefinition({VERSION_KEY: VERSIONS[-1]})))
     )
 
 

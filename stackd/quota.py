@@ -30,7 +30,7 @@ def size_of(value: Any) -> int:
 
 async def check(db: Connection, project_id: str, extra_bytes: int) -> None:
     """Raise Fault 403 if `extra_bytes` would exceed the project's quota."""
-    if not await has_room_for(db, project_id, extra_bytes):
+    if not await fits_quota(db, project_id, extra_bytes):
         raise StackFault(403, "RequestLimitExceeded", exceeded_message())
 
 
@@ -39,7 +39,7 @@ async def check_nested(db: Connection, project_id: str, extra_bytes: int) -> Non
 
     A nested stack stores its own copy of the values that its parent passes in.
     """
-    if extra_bytes > SMALL_BYTES and not await has_room_for(db, project_id, extra_bytes):
+    if extra_bytes > SMALL_BYTES and not await fits_quota(db, project_id, extra_bytes):
         raise Refused("RequestLimitExceeded", exceeded_message())
 
 
@@ -51,11 +51,13 @@ def exceeded_message() -> str:
     )
 
 
-async def has_room_for(db: Connection, project_id: str, extra_bytes: int) -> bool:
+async def fits_quota(db: Connection, project_id: str, extra_bytes: int) -> bool:
     """Return True if the project's quota allows `extra_bytes` more."""
     table = stack.stack
     not_deleted = (table.c.project_id == project_id, table.c.deleted_us == 0)
-    stack_rows = await rows.fetch_all(db, sa.select(table.c.id, table.c.summary).where(*not_deleted))
+    stack_rows = await rows.fetch_all(
+        db, sa.select(table.c.id, table.c.summary).where(*not_deleted)
+    )
     used_bytes = sum(row["summary"].get("bytes", 0) * DEFINITIONS_PER_STACK for row in stack_rows)
     for sized_table in (snapshot.snapshot, change_set.change_set):
         in_project = sized_table.c.stack_id.in_(sa.select(table.c.id).where(*not_deleted))

@@ -24,7 +24,7 @@ MARK = "restored"
 MEMBERSHIP = ("size", "gone")
 
 
-def order(snapshot: Row, mark: str) -> Row:
+def build_order(snapshot: Row, mark: str) -> Row:
     """Build the order that restores `snapshot`, identified by `mark`."""
     return {
         "id": snapshot["id"],
@@ -46,7 +46,11 @@ def _restore_entries(resources: Row) -> Row:
         elif "resources" in resource:
             members = {key: data[key] for key in MEMBERSHIP if key in data}
             nested_entries = _restore_entries(resource["resources"])
-            entries[name] = {"type": resource["type"], "members": members, "resources": nested_entries}
+            entries[name] = {
+                "type": resource["type"],
+                "members": members,
+                "resources": nested_entries,
+            }
     return entries
 
 
@@ -55,7 +59,7 @@ def order_of(definition: Row | None) -> Row:
     return (definition or {}).get("restoring") or {}
 
 
-def stopped(definition: Row) -> Row:
+def without_mark(definition: Row) -> Row:
     """Return the stored definition with its mark cleared, which stops overwriting."""
     return (
         {**definition, "restoring": {**order_of(definition), "mark": ""}}
@@ -64,7 +68,7 @@ def stopped(definition: Row) -> Row:
     )
 
 
-def part(restoring: Row, name: str, type_name: str) -> Row:
+def entry_for(restoring: Row, name: str, type_name: str) -> Row:
     """Return the part of a restore order for one resource, or an empty dict.
 
     For a nested stack, the result is itself a restore order.
@@ -83,7 +87,7 @@ def is_pending(entry: Row, row: Row) -> bool:
     return bool(entry.get("mark")) and (row["data"].get(MARK) != entry["mark"] or has_failed)
 
 
-def is_unready(row: Row) -> bool:
+def is_half_created(row: Row) -> bool:
     """Return True if a restore started creating this resource but did not finish."""
     return MARK in row["data"] and row["action"] == "CREATE" and row["status"] != "COMPLETE"
 

@@ -20,7 +20,7 @@ from core.auth.service_token import on_behalf
 from core.env import Env
 from core.http.ssrf import Network
 from core.sql.database import Connection, Database
-from core.sql.fair_lock import ASKER
+from core.sql.fair_lock import REQUESTER
 from stackd.containers import Containers
 
 T = TypeVar("T")
@@ -56,7 +56,7 @@ class Service:
 
         Processing can take seconds, and the small thread pool also verifies passwords.
         """
-        lock = self._offload_locks.setdefault(ASKER.get(), asyncio.Lock())
+        lock = self._offload_locks.setdefault(REQUESTER.get(), asyncio.Lock())
         await lock.acquire()
         running = asyncio.create_task(self.env.offload(partial(function, *args)))
         # The thread keeps running even if the caller is cancelled.

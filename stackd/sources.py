@@ -25,15 +25,15 @@ from stackd.fault import TemplateFault
 from stackd.service import Service
 from stackd.template.definition import StackDefinition, build_definition, check_request
 from stackd.template.environment import is_template
-from stackd.template.hot import TEXT_BYTES_MAX, Definition, load_document
+from stackd.template.hot import TEXT_BYTES_MAX, ResourceDefinition, load_document
 from stackd.template.languages import parse_template
 
 # Limits on the total downloads of one request.
-FILES_MAX, BYTES_MAX, TIME_S = 200, 4 << 20, 30
+FILES_MAX, BYTES_MAX, TIMEOUT_S = 200, 4 << 20, 30
 SCHEMES = ("http://", "https://")
 
 
-async def text_at(service: Service, owner: Row, url: str) -> str:
+async def fetch_text(service: Service, owner: Row, url: str) -> str:
     """Return the text at `url`.
 
     `owner` holds the project and user IDs.
@@ -44,12 +44,12 @@ async def text_at(service: Service, owner: Row, url: str) -> str:
     """
     if url.startswith(f"{service.containers.url}/"):
         account_url = f"{service.containers.url}/v1/AUTH_{owner['project_id']}"
-        return await service.containers.text(
+        return await service.containers.fetch_template(
             owner, url.replace(account_url, service.containers.url, 1)
         )
     content = bytearray()
     try:
-        async with asyncio.timeout(TIME_S), _fetcher(service.allow).open(url) as body:
+        async with asyncio.timeout(TIMEOUT_S), _fetcher(service.allow).open(url) as body:
             async for chunk in body.chunks:
                 content += chunk
                 if len(content) > TEXT_BYTES_MAX:
@@ -93,7 +93,7 @@ async def definition_from_request(
     fetched: dict[str, str] = {}
 
     async def fetch(name: str, url: str) -> None:
-        fetched[name] = await text_at(service, owner, url)
+        fetched[name] = await fetch_text(service, owner, url)
         if len(fetched) > FILES_MAX or sum(map(len, fetched.values())) > BYTES_MAX:
             raise TemplateFault(
                 f"the remote files exceed the limit of {FILES_MAX} files or {BYTES_MAX} bytes "
@@ -103,23 +103,23 @@ async def definition_from_request(
 
     request_files, url = body.get("files") or {}, str(body.get("template_url") or "")
     try:
-        async with asyncio.timeout(TIME_S):
+        async with asyncio.timeout(TIMEOUT_S):
             if container := body.get("files_container"):
                 container_url = f"{service.containers.url}/{path_of(str(container))}"
-                for name in await _objects(service, owner, str(container)):
+                for name in await _list_objects(service, owner, str(container)):
                     await fetch(name, f"{container_url}/{quote(name)}")
             if url and not body.get("template") and url not in request_files and url not in fetched:
                 await fetch(url, url)
             full_body = {**body, "files": {**request_files, **fetched}}
             definition = await service.offload(build_definition, full_body, previous)
-            while missing := await service.offload(_missing, definition):
+            while missing := await service.offload(_missing_urls, definition):
                 for name in missing:
                     await fetch(name, name)
                 files = definition.files | {name: fetched[name] for name in missing}
                 definition = msgspec.structs.replace(definition, files=files)
     except TimeoutError:
         raise TemplateFault(
-            f"the referenced files could not be fetched within {TIME_S} s"
+            f"the referenced files could not be fetched within {TIMEOUT_S} s"
         ) from None
     except TemplateFault:
         raise
@@ -128,7 +128,7 @@ async def definition_from_request(
     return definition, bool(fetched)
 
 
-async def _objects(service: Service, owner: Row, container: str) -> list[str]:
+async def _list_objects(service: Service, owner: Row, container: str) -> list[str]:
     """Return the object names in a container, excluding folders.
 
     Raises:
@@ -142,7 +142,7 @@ async def _objects(service: Service, owner: Row, container: str) -> list[str]:
     return [entry["name"] for entry in reply.json() or () if not entry["name"].endswith("/")]
 
 
-def _missing(definition: StackDefinition) -> list[str]:
+def _missing_urls(definition: StackDefinition) -> list[str]:
     """Return the URLs that are used as resource types but missing from `files`.
 
     Nested templates are searched too.
@@ -162,7 +162,7 @@ def _missing(definition: StackDefinition) -> list[str]:
     targets = set[str]()
     while pending:
         for name, resource in _resources(pending.pop()).items():
-            for type_name in {resource.type, *_members(resource.properties)}:
+            for type_name in {resource.type, *_member_types(resource.properties)}:
                 target = definition.environment.type_of(name, type_name)
                 if is_template(target) and target not in targets:
                     targets.add(target)
@@ -170,7 +170,7 @@ def _missing(definition: StackDefinition) -> list[str]:
     return sorted(url for url in targets - definition.files.keys() if url.startswith(SCHEMES))
 
 
-def _resources(template: str | Mapping[str, Any]) -> Mapping[str, Definition]:
+def _resources(template: str | Mapping[str, Any]) -> Mapping[str, ResourceDefinition]:
     try:
         return parse_template(
             load_document(template) if isinstance(template, str) else template
@@ -179,12 +179,12 @@ def _resources(template: str | Mapping[str, Any]) -> Mapping[str, Definition]:
         return {}
 
 
-def _members(properties: Mapping[str, Any]) -> Iterator[str]:
+def _member_types(properties: Mapping[str, Any]) -> Iterator[str]:
     """Yield the literal member types of a resource group or chain."""
     for member in (properties.get("resource_def"), properties.get("resource")):
         if isinstance(member, dict) and isinstance(member.get("type"), str):
             yield member["type"]
             if isinstance(member.get("properties"), dict):
-                yield from _members(member["properties"])
+                yield from _member_types(member["properties"])
     if isinstance(chain := properties.get("resources"), list):
         yield from (type_name for type_name in chain if isinstance(type_name, str))

@@ -7,15 +7,15 @@ from collections.abc import Collection
 from ring.epoch import Epoch
 
 # Partitions sampled evenly, so that a load balancer probe does not scan a quarter of a million.
-SAMPLED = 64
+SAMPLED_PARTITIONS = 64
 
 
-def reach(epoch: Epoch, connected: Collection[int]) -> float:
+def available_fraction(epoch: Epoch, connected: Collection[int]) -> float:
     """Return the fraction (0 to 1) of names with a majority of replicas connected.
 
     `connected` holds device IDs.
     """
-    step = max(1, epoch.part_count // SAMPLED)
+    step = max(1, epoch.part_count // SAMPLED_PARTITIONS)
     partitions = range(0, epoch.part_count, step)
     reached = sum(_has_majority(epoch, partition, connected) for partition in partitions)
     return reached / len(partitions)

@@ -17,7 +17,7 @@ from objectd import wire
 from store.cluster import Target
 from store.record import Extent
 
-SLOW_S = 0.2
+TIMEOUT_S = 0.2
 # Maximum response size, so that several devices and this process can work concurrently.
 CALL_BYTES = 1024 * 1024
 
@@ -30,7 +30,7 @@ class ByteRange(NamedTuple):
     length: int
 
 
-class Copy(NamedTuple):
+class ReadSource(NamedTuple):
     """The device to read a blob from, and the piece number to read."""
 
     target: Target
@@ -39,7 +39,7 @@ class Copy(NamedTuple):
 
 async def read_byte_ranges(
     byte_ranges: Sequence[ByteRange],
-    source_of: Callable[[Extent], Copy | None],
+    source_of: Callable[[Extent], ReadSource | None],
     on_timeout: Callable[[Target], None],
 ) -> list[bytes | None]:
     """Return the verified bytes of each range, or None where the batch read failed.
@@ -47,9 +47,9 @@ async def read_byte_ranges(
     `on_timeout` is called for each device that times out.
     """
     results: list[bytes | None] = [None] * len(byte_ranges)
-    calls: list[_Call] = []
-    open_calls: dict[int, _Call] = {}
-    sources: dict[bytes, Copy | None] = {}
+    calls: list[_BatchCall] = []
+    open_calls: dict[int, _BatchCall] = {}
+    sources: dict[bytes, ReadSource | None] = {}
     for number, byte_range in enumerate(byte_ranges):
         blob = byte_range.extent.blob
         if blob not in sources:
@@ -59,19 +59,19 @@ async def read_byte_ranges(
             continue
         call = open_calls.get(source.target.device)
         if call is None or call.byte_count + byte_range.length > CALL_BYTES:
-            call = open_calls[source.target.device] = _Call(source.target, on_timeout)
+            call = open_calls[source.target.device] = _BatchCall(source.target, on_timeout)
             calls.append(call)
         call.add(number, byte_range, source.piece)
     await asyncio.gather(*(call.run(results) for call in calls))
     return results
 
 
-class _Call:
+class _BatchCall:
     """One batched request to one device."""
 
     def __init__(self, target: Target, on_timeout: Callable[[Target], None]) -> None:
         self._target = target
-        self._late = on_timeout
+        self._on_timeout = on_timeout
         self._numbers: list[int] = []
         self._pieces: list[tuple[bytes, int, int, int]] = []
         self.byte_count = 0
@@ -87,10 +87,10 @@ class _Call:
         """Send the request and store each verified range in its slot in `results`."""
         target, head = self._target, wire.encode(wire.GetByteRanges(self._pieces))
         try:
-            async with asyncio.timeout(SLOW_S):
-                frame = await target.bulk.ask(wire.GET_BYTE_RANGES, target.device, head)
+            async with asyncio.timeout(TIMEOUT_S):
+                frame = await target.bulk.request(wire.GET_BYTE_RANGES, target.device, head)
         except TimeoutError:
-            self._late(target)
+            self._on_timeout(target)
             return
         if frame.status == wire.OK:
             self._store_results(frame, results)

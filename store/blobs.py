@@ -21,12 +21,12 @@ from core.errors import Full, RingstackError, Unavailable
 from core.rpc.frame import Frame
 from objectd import maintenance_wire, wire
 from ring.policy import Policy
-from store.batch_read import ByteRange, Copy, read_byte_ranges
+from store.batch_read import ByteRange, ReadSource, read_byte_ranges
 from store.cluster import Cluster, Target
 from store.device_health import DeviceHealth
 from store.erasure import codec_of
 from store.erasure_read import CodedReader, preference_key
-from store.hedged_read import HedgedRead, hedge_of
+from store.hedged_read import HedgedRead, hedge_delay_s
 from store.layout import Layout, layout_of
 from store.local_read import LocalPiece, LocalPieces
 from store.quorum import BlobWrite, Send
@@ -34,10 +34,10 @@ from store.record import Extent
 from store.shared_memory import SharedBuffer
 from store.touch import touch
 
-SLOW_S = 1.0  # A slower write is also sent to a handoff.
+WRITE_HEDGE_S = 1.0  # A slower write is also sent to a handoff.
 # The last missing piece also goes to a handoff if it takes this long and twice as long as the
 # others.
-LAST_S = 0.2
+LAST_PIECE_HEDGE_S = 0.2
 WRITE_TIMEOUT_S = 15.0
 READ_WINDOW_BYTES = 1024 * 1024  # Size of one read request for a replicated blob.
 OFFLOAD_BYTES = 256 * 1024
@@ -48,7 +48,7 @@ DROP_IDS_MAX = 10_000  # Per call.
 DROP_EVERYWHERE_MAX = 16
 
 
-class Written(NamedTuple):
+class WrittenBlob(NamedTuple):
     """A durable blob and the lowest generation of the devices that stored it."""
 
     extent: Extent
@@ -61,16 +61,16 @@ class Blobs:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._env: Env = cluster.env
-        self._slowness = DeviceHealth()
-        self._hedge_s = hedge_of(cluster)
-        self._coded = CodedReader(cluster, self._slowness)
+        self._health = DeviceHealth()
+        self._hedge_s = hedge_delay_s(cluster)
+        self._coded = CodedReader(cluster, self._health)
         self._local = LocalPieces(cluster)
 
     # -- Writing ----------------------------------------------------------------------------------
 
     async def write(
         self, policy: Policy, owner: bytes, stripe: bytes, blob: bytes = b""
-    ) -> Written:
+    ) -> WrittenBlob:
         """Store a stripe durably under an unused blob ID, which is random by default.
 
         Raises:
@@ -84,19 +84,19 @@ class Blobs:
         if layout.coded:
             pieces = await self._fragments(policy, blob, owner, stripe)
         else:
-            put = self._put(policy, blob, owner, layout.pieces[0], stripe, len(stripe))
+            put = self._put_request(policy, blob, owner, layout.pieces[0], stripe, len(stripe))
             pieces = [(wire.encode(put), stripe)] * len(layout.pieces)
             shared_buffer = self._cluster.shared_buffers.acquire(
                 put, stripe, [target.bulk for target in primaries]
             )
         state = BlobWrite(primaries, handoffs, layout.needed)
         try:
-            stamp = await _WriteShell(state, pieces, shared_buffer, self._slowness).run()
+            stamp = await _WriteExecutor(state, pieces, shared_buffer, self._health).run()
         except BaseException:
             self.drop([(blob, policy.id)])  # Any pieces already stored are useless.
             raise
         self._cluster.observe_generation(stamp)
-        return Written(Extent(blob, policy.id, len(stripe), 0, len(stripe)), stamp)
+        return WrittenBlob(Extent(blob, policy.id, len(stripe), 0, len(stripe)), stamp)
 
     async def touch(self, extents: Sequence[Extent]) -> int:
         """Restamp blobs before another record references them; return the lowest stamp.
@@ -106,7 +106,7 @@ class Blobs:
         """
         return await touch(self._cluster, extents) if extents else wire.NOTHING_NEW
 
-    def _put(
+    def _put_request(
         self, policy: Policy, blob: bytes, owner: bytes, piece: int, body: bytes, total: int
     ) -> wire.PutBlob:
         sums = checksum.block_sums(body)
@@ -118,7 +118,10 @@ class Blobs:
     ) -> list[tuple[bytes, bytes]]:
         fragments = await self._encode(policy, stripe)
         return [
-            (wire.encode(self._put(policy, blob, owner, number, fragment, len(stripe))), fragment)
+            (
+                wire.encode(self._put_request(policy, blob, owner, number, fragment, len(stripe))),
+                fragment,
+            )
             for number, fragment in enumerate(fragments)
         ]
 
@@ -139,7 +142,7 @@ class Blobs:
             Full: The target has no free space.
         """
         head = wire.encode(wire.GetBlob(extent.blob, piece, 0, 1 << 40))
-        frame = await HedgedRead(iter(sources), head, self._slowness, self._hedge_s).run()
+        frame = await HedgedRead(iter(sources), head, self._health, self._hedge_s).run()
         reply = wire.decode_blob_bytes(frame.head)
         self._cluster.observe_generation(
             reply.stamp
@@ -165,14 +168,16 @@ class Blobs:
             Unavailable: Too few devices respond, or no target accepted its fragment.
         """
         policy = self._cluster.policies[extent.policy]
-        available = await self._coded.gather(policy, extent, last=missing)
+        available = await self._coded.fetch_fragments(policy, extent, last=missing)
         codec, numbers, total = codec_of(policy), sorted(missing), extent.blob_size
         fragments = await self._env.offload(lambda: codec.restore(available, total, numbers))
         writes = [
             self._store_piece(
                 target,
                 wire.encode(
-                    self._put(policy, extent.blob, NO_OWNER, number, fragments[number], total)
+                    self._put_request(
+                        policy, extent.blob, NO_OWNER, number, fragments[number], total
+                    )
                 ),
                 fragments[number],
             )
@@ -191,7 +196,7 @@ class Blobs:
         try:
             async with asyncio.timeout(WRITE_TIMEOUT_S):
                 await target.bulk.writable()
-                frame = await target.bulk.ask(wire.PUT_BLOB, target.device, head, body)
+                frame = await target.bulk.request(wire.PUT_BLOB, target.device, head, body)
         except TimeoutError:
             raise Unavailable("NotTaken", "a device did not accept a restored piece") from None
         if frame.status == wire.FULL:
@@ -204,10 +209,10 @@ class Blobs:
 
         This is best effort. The garbage collection sweep removes any that remain.
         """
-        for target, head in self._drops(blobs):
+        for target, head in self._drop_requests(blobs):
             target.bulk.call(wire.DROP_BLOBS, target.device, head, b"", _ignore)
 
-    def _drops(self, blobs: Iterable[tuple[bytes, int]]) -> list[tuple[Target, bytes]]:
+    def _drop_requests(self, blobs: Iterable[tuple[bytes, int]]) -> list[tuple[Target, bytes]]:
         by_device: dict[int, tuple[Target, list[bytes]]] = {}
         everywhere = self._cluster.targets
         for blob, policy_id in blobs:
@@ -236,7 +241,7 @@ class Blobs:
         layout = layout_of(policy, extent.blob_size)
         if layout.coded:
             return await self._coded.read(policy, extent, extent.start + start, length)
-        return await self._read_copy(policy, extent.blob, layout, extent.start + start, length)
+        return await self._read_replica(policy, extent.blob, layout, extent.start + start, length)
 
     def local_reader(self, extent: Extent) -> LocalPiece | None:
         """Return a full local replica of an extent, if its location is known.
@@ -254,15 +259,15 @@ class Blobs:
         results = await self._read_local_ranges(byte_ranges)
         missing = [number for number, data in enumerate(results) if data is None]
 
-        def copy_of(extent: Extent) -> Copy | None:
+        def copy_of(extent: Extent) -> ReadSource | None:
             policy = self._cluster.policies[extent.policy]
             layout = layout_of(policy, extent.blob_size)
             if layout.coded:
                 return None
-            return Copy(next(self._candidates(policy, extent.blob, layout)), layout.pieces[0])
+            return ReadSource(next(self._candidates(policy, extent.blob, layout)), layout.pieces[0])
 
         def late(target: Target) -> None:
-            self._slowness.mark_slow(target.device, asyncio.get_running_loop().time())
+            self._health.mark_slow(target.device, asyncio.get_running_loop().time())
 
         answers = await read_byte_ranges([byte_ranges[number] for number in missing], copy_of, late)
         for number, data in zip(missing, answers, strict=True):
@@ -304,7 +309,7 @@ class Blobs:
             self._local.record_remote_read(blob, piece, self._candidates(policy, blob, layout))
         return data
 
-    async def _read_copy(
+    async def _read_replica(
         self, policy: Policy, blob: bytes, layout: Layout, start: int, length: int
     ) -> bytes | memoryview:
         local_data = self._read_local(policy, blob, layout, start, length)
@@ -312,7 +317,7 @@ class Blobs:
             return local_data
         head = wire.encode(wire.GetBlob(blob, layout.pieces[0], start, length))
         frame = await HedgedRead(
-            self._candidates(policy, blob, layout), head, self._slowness, self._hedge_s
+            self._candidates(policy, blob, layout), head, self._health, self._hedge_s
         ).run()
         reply = wire.decode_blob_bytes(frame.head)
         skip = start - reply.start
@@ -323,7 +328,7 @@ class Blobs:
         primaries, handoffs = self._primaries_and_handoffs(policy, blob, layout)
         rotation = blob[0] % len(primaries)
         order = primaries[rotation:] + primaries[:rotation]
-        yield from sorted(order, key=partial(preference_key, self._slowness))
+        yield from sorted(order, key=partial(preference_key, self._health))
         yield from handoffs
 
     def _primaries_and_handoffs(
@@ -341,7 +346,7 @@ class Blobs:
         return extent.length if coded else READ_WINDOW_BYTES
 
 
-class _WriteShell:
+class _WriteExecutor:
     """Executor of a `BlobWrite`. It keeps sending the remaining pieces after the quorum.
 
     The waiting caller creates the error on failure. An exception stored here would reference the
@@ -355,40 +360,40 @@ class _WriteShell:
         shared_buffer: SharedBuffer | None,
         health: DeviceHealth,
     ) -> None:
-        self._writing = state
+        self._state = state
         self._pieces = pieces
         self._shared_buffer = shared_buffer  # Shared buffer with the data common to all pieces.
-        self._slowness = health
+        self._health = health
         self._loop = asyncio.get_running_loop()
         # True once enough pieces are durable.
         self._future: asyncio.Future[bool] = self._loop.create_future()
         self._tasks: set[asyncio.Task[None]] = set()
         self._began_s = self._loop.time()
         self._slow_timers: dict[Send[Target], asyncio.TimerHandle] = {}
-        self._last: asyncio.TimerHandle | None = None
+        self._last_piece_timer: asyncio.TimerHandle | None = None
         self._stamp = wire.NOTHING_NEW
 
     async def run(self) -> int:
         """Wait until enough pieces are durable; return their devices' lowest generation."""
         timer = self._loop.call_later(WRITE_TIMEOUT_S, self._expire)
-        for send in self._writing.start():
+        for send in self._state.start():
             self._send(send)
         try:
             if not await self._future:
-                raise _no_quorum(full=self._writing.full)
+                raise _no_quorum(full=self._state.full)
             return self._stamp
         finally:
             timer.cancel()
-            if self._last is not None:
-                self._last.cancel()
+            if self._last_piece_timer is not None:
+                self._last_piece_timer.cancel()
 
     def _send(self, send: Send[Target]) -> None:
         # There are few pieces. With one task each, a congested link does not delay the others.
-        task = self._loop.create_task(self._perform(send))
+        task = self._loop.create_task(self._send_piece(send))
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         error = None if self._future.done() or task.cancelled() else task.exception()
         if error is not None:
@@ -398,20 +403,20 @@ class _WriteShell:
             self._shared_buffer.end()
             self._shared_buffer = None
 
-    async def _perform(self, send: Send[Target]) -> None:
+    async def _send_piece(self, send: Send[Target]) -> None:
         device = send.device.device
-        if self._slowness.full(device, self._loop.time()):
-            other = self._writing.skip_to_handoff(send.piece)
+        if self._health.full(device, self._loop.time()):
+            other = self._state.skip_to_handoff(send.piece)
             if other is not None:
                 self._send(other)
                 return
         status = await self._put_piece(send) if await self._may_send(send) else wire.FAILED
         if status == wire.OK:
-            self._writing.stored(send.piece)
+            self._state.stored(send.piece)
         else:
             if status == wire.FULL:
-                self._slowness.mark_full(device, self._loop.time())
-            following = self._writing.failed(send.piece, full=status == wire.FULL)
+                self._health.mark_full(device, self._loop.time())
+            following = self._state.failed(send.piece, full=status == wire.FULL)
             if following is not None:
                 self._send(following)
         self._finish_if_decided()
@@ -425,14 +430,14 @@ class _WriteShell:
         device, bulk = send.device.device, send.device.bulk
         if not bulk.congested:
             return True
-        if self._slowness.slow(device, self._loop.time()):
+        if self._health.slow(device, self._loop.time()):
             return False
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(SLOW_S):
+            async with asyncio.timeout(WRITE_HEDGE_S):
                 await bulk.writable()
             return True
-        self._slowness.mark_slow(device, self._loop.time())
-        if self._writing.done:
+        self._health.mark_slow(device, self._loop.time())
+        if self._state.done:
             return False
         self._send_hedge(send)
         with contextlib.suppress(TimeoutError):
@@ -442,13 +447,13 @@ class _WriteShell:
         return False
 
     def _send_hedge(self, send: Send[Target]) -> None:
-        other = self._writing.slow(send.piece)
+        other = self._state.slow(send.piece)
         if other is not None:
             self._send(other)
 
     async def _put_piece(self, send: Send[Target]) -> int:
         device, _, bulk = send.device
-        self._slow_timers[send] = self._loop.call_later(SLOW_S, self._send_hedge, send)
+        self._slow_timers[send] = self._loop.call_later(WRITE_HEDGE_S, self._send_hedge, send)
         try:
             async with asyncio.timeout(WRITE_TIMEOUT_S):
                 frame = (
@@ -457,7 +462,7 @@ class _WriteShell:
                     else None
                 )
                 if frame is None:
-                    frame = await bulk.ask(wire.PUT_BLOB, device, *self._pieces[send.piece])
+                    frame = await bulk.request(wire.PUT_BLOB, device, *self._pieces[send.piece])
             if frame.status == wire.OK and not self._future.done():
                 self._stamp = min(self._stamp, maintenance_wire.decode_count(frame.head))
             return frame.status
@@ -469,19 +474,19 @@ class _WriteShell:
     def _finish_if_decided(self) -> None:
         if self._future.done():
             return
-        if self._writing.done or self._writing.cannot_succeed:
-            self._future.set_result(self._writing.done)
-        elif self._writing.needs_last_piece and self._last is None:
+        if self._state.done or self._state.cannot_succeed:
+            self._future.set_result(self._state.done)
+        elif self._state.needs_last_piece and self._last_piece_timer is None:
             waited_s = self._loop.time() - self._began_s
-            self._last = self._loop.call_later(
-                max(LAST_S - waited_s, waited_s), self._hedge_outstanding
+            self._last_piece_timer = self._loop.call_later(
+                max(LAST_PIECE_HEDGE_S - waited_s, waited_s), self._hedge_outstanding
             )
 
     def _hedge_outstanding(self) -> None:
         """Send outstanding pieces to handoffs, because one device is delaying the write."""
         for send, slow in list(self._slow_timers.items()):
             slow.cancel()
-            self._slowness.mark_slow(send.device.device, self._loop.time())
+            self._health.mark_slow(send.device.device, self._loop.time())
             self._send_hedge(send)
 
     def _expire(self) -> None:

@@ -19,7 +19,7 @@ from core.errors import RingstackError
 from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
 from objectd.wire import BLOB_ID_BYTES, NOTHING_NEW
 from ring.policy import Policy
-from store.blobs import Blobs, Written
+from store.blobs import Blobs, WrittenBlob
 from store.capacity import CACHE_S, Capacity
 from store.record import Extent, stripe_id
 
@@ -63,10 +63,10 @@ class BodyWriter:
         self._md5 = hashlib.md5(usedforsecurity=False)
         self._hashed = True
         self._size = 0
-        self._first = b""  # Blob ID of the first stripe.
-        self._count = 0
-        self._written: list[Written] = []
-        self._writes: deque[asyncio.Task[Written]] = deque()
+        self._first_blob = b""  # Blob ID of the first stripe.
+        self._stripe_count = 0
+        self._written: list[WrittenBlob] = []
+        self._writes: deque[asyncio.Task[WrittenBlob]] = deque()
 
     async def write(
         self,
@@ -78,12 +78,12 @@ class BodyWriter:
         """Consume and store the body. On any error, drop the written stripes and re-raise."""
         self._hashed = hashed
         try:
-            rest = await self._stripes(body)
+            rest = await self._write_full_stripes(body)
             if not self._written and not self._writes and len(rest) <= inline_bytes_max:
                 self._md5.update(rest)
                 return StoredBody((), rest, len(rest), self._digest)
             if rest:
-                await self._put(rest)
+                await self._write_and_hash(rest)
             return await self._finish()
         except BaseException:
             await self.abandon()
@@ -96,7 +96,7 @@ class BodyWriter:
         """Touch the stored stripes regularly while space is low. No record references them yet."""
         while True:
             await asyncio.sleep(CACHE_S)
-            if await capacity.low_s() is None:
+            if await capacity.low_duration_s() is None:
                 continue
             extents = [stripe.extent for stripe in self._stored_stripes()]
             try:
@@ -106,14 +106,14 @@ class BodyWriter:
                 continue
             self._refreshed_stamps |= {extent.blob: stamp for extent in extents}
 
-    def _stored_stripes(self) -> list[Written]:
+    def _stored_stripes(self) -> list[WrittenBlob]:
         finished = (write for write in self._writes if write.done() and not write.cancelled())
         return self._written + [write.result() for write in finished if not write.exception()]
 
     async def _finish(self) -> StoredBody:
         while self._writes:
             self._written.append(await self._writes.popleft())
-        extents = (Extent(self._first, self._policy.id, self._size, 0, self._size),)
+        extents = (Extent(self._first_blob, self._policy.id, self._size, 0, self._size),)
         stamp = min(
             self._refreshed_stamps.get(stripe.extent.blob, stripe.stamp) for stripe in self._written
         )
@@ -128,13 +128,13 @@ class BodyWriter:
         stripes = [body[at : at + STRIPE_BYTES] for at in range(0, len(body), STRIPE_BYTES)]
         try:
             for stripe in stripes:
-                await self._send(stripe)
+                await self._start_stripe(stripe)
             return await self._finish()
         except BaseException:
             await self.abandon()
             raise
 
-    async def _stripes(self, body: AsyncIterator[bytes]) -> bytes:
+    async def _write_full_stripes(self, body: AsyncIterator[bytes]) -> bytes:
         """Start writing each complete stripe, and return the remaining bytes."""
         parts: list[bytes | memoryview] = []
         buffered_bytes = 0
@@ -143,7 +143,7 @@ class BodyWriter:
             while buffered_bytes + len(rest) >= STRIPE_BYTES:
                 cut = STRIPE_BYTES - buffered_bytes
                 parts.append(rest[:cut])
-                await self._put(b"".join(parts))
+                await self._write_and_hash(b"".join(parts))
                 if self._refresher is None and self._capacity is not None:
                     self._refresher = asyncio.create_task(self._refresh_stamps(self._capacity))
                 parts, buffered_bytes, rest = [], 0, rest[cut:]
@@ -152,18 +152,18 @@ class BodyWriter:
                 buffered_bytes += len(rest)
         return b"".join(parts)
 
-    async def _send(self, stripe: bytes) -> None:
+    async def _start_stripe(self, stripe: bytes) -> None:
         while len(self._writes) >= STRIPES_IN_FLIGHT:
             self._written.append(await self._writes.popleft())
-        self._first = self._first or self._env.random_bytes(BLOB_ID_BYTES)
-        blob = stripe_id(self._first, self._count)
+        self._first_blob = self._first_blob or self._env.random_bytes(BLOB_ID_BYTES)
+        blob = stripe_id(self._first_blob, self._stripe_count)
         self._size += len(stripe)
-        self._count += 1
+        self._stripe_count += 1
         writing = self._blobs.write(self._policy, self._owner, stripe, blob)
         self._writes.append(asyncio.get_running_loop().create_task(writing))
 
-    async def _put(self, stripe: bytes) -> None:
-        await self._send(stripe)
+    async def _write_and_hash(self, stripe: bytes) -> None:
+        await self._start_stripe(stripe)
         if not self._hashed:
             return
         if len(stripe) > MD5_OFFLOAD_BYTES:
@@ -175,7 +175,7 @@ class BodyWriter:
         """Wait for pending writes, then drop all blobs written so far."""
         results = await asyncio.gather(*self._writes, return_exceptions=True)
         self._writes.clear()
-        written = self._written + [done for done in results if isinstance(done, Written)]
+        written = self._written + [done for done in results if isinstance(done, WrittenBlob)]
         self._blobs.drop((stripe.extent.blob, stripe.extent.policy) for stripe in written)
 
 

@@ -28,7 +28,7 @@ class Capacity:
         self._poll_lock = asyncio.Lock()
         self._low_since_s = math.inf
 
-    async def low_s(self) -> float | None:
+    async def low_duration_s(self) -> float | None:
         """Return the seconds since a nearly full device was first seen, or None if none is."""
         loop = asyncio.get_running_loop()
         async with self._poll_lock:

@@ -26,16 +26,16 @@ from ring.device import Device
 from ring.epoch import Epoch
 from ring.file import decode_epoch, encode_epoch
 from ring.policy import Policy
-from store.availability import reach
+from store.availability import available_fraction
 from store.local_files import SharedFiles
-from store.majority import Majority, plain
+from store.majority import Majority, simple_majority
 from store.shared_memory import SharedBufferPool
 
 log = logging.getLogger("ringstack.cluster")
 
 CACHED_MAX = 100_000
 EXCHANGE_TIMEOUT_S = 3.0
-LEARN_TIMEOUT_S = 2.0
+EPOCH_WAIT_S = 2.0
 
 
 class Target(NamedTuple):
@@ -59,7 +59,7 @@ def ring_address(device: Device) -> str:
     return device.address
 
 
-def _steady_s() -> float:
+def _monotonic_s() -> float:
     return asyncio.get_running_loop().time()
 
 
@@ -110,7 +110,9 @@ class Placement:
         others = self.epoch.handoffs(partition, self.epoch.index_replicas)
         ids += [device.id for device in itertools.islice(others, 1) if device.id not in ids]
         targets = tuple(self.targets[device_id] for device_id in ids)
-        return Replicas(targets, plain(self.epoch.index_replicas), self.epoch.since[partition])
+        return Replicas(
+            targets, simple_majority(self.epoch.index_replicas), self.epoch.since[partition]
+        )
 
     def blob_targets(self, blob: bytes, policy: Policy) -> tuple[Target, ...]:
         """Return the primary devices of a blob, in replica or fragment order."""
@@ -144,7 +146,7 @@ class Cluster:
     ) -> None:
         self.env = env
         proposer = int.from_bytes(env.random_bytes(4), "big")
-        self.clock = HybridClock(env.wall_us, proposer, _steady_s)
+        self.clock = HybridClock(env.wall_us, proposer, _monotonic_s)
         self.files = SharedFiles(env)
         self.shared_buffers = SharedBufferPool(env)
         self.generation = 0  # Highest generation reported by any device.
@@ -159,8 +161,8 @@ class Cluster:
         self._started = False
         self._links: dict[str, tuple[Link, Link]] = {}
         self._exchanging: dict[str, asyncio.Task[None]] = {}
-        self._learned = asyncio.Event()
-        self.placement = self._use(epoch)
+        self._epoch_installed = asyncio.Event()
+        self.placement = self._activate_epoch(epoch)
 
     # -- Ring -------------------------------------------------------------------------------------
 
@@ -169,14 +171,14 @@ class Cluster:
         if epoch.number <= self.epoch.number:
             return False
         log.info("ring epoch %d is now active", epoch.number)
-        self.placement = self._use(epoch)
-        self._learned.set()
-        self._learned = asyncio.Event()
+        self.placement = self._activate_epoch(epoch)
+        self._epoch_installed.set()
+        self._epoch_installed = asyncio.Event()
         if self.on_epoch is not None:
             self.on_epoch(epoch)
         return True
 
-    def _use(self, epoch: Epoch) -> Placement:
+    def _activate_epoch(self, epoch: Epoch) -> Placement:
         """Open links to all devices of `epoch` and close all other links."""
         targets = {device.id: self._target(device) for device in epoch.devices}
         for address in self._links.keys() - {self._address_of(device) for device in epoch.devices}:
@@ -198,30 +200,30 @@ class Cluster:
                 Link(self.env, address, self._key, trust=self._trust),
             )
             for link in pair:
-                link.on_other_epoch = self._exchange
+                link.on_other_epoch = self._start_ring_exchange
                 link.background = self.background
             self._links[address] = pair
         return Target(device.id, *pair)
 
-    def _exchange(self, link: Link, number: int) -> None:
+    def _start_ring_exchange(self, link: Link, number: int) -> None:
         """Send this ring to a peer with an older one, or fetch the peer's newer ring.
 
         Only one exchange per peer runs at a time.
         """
         if not number or link.address in self._exchanging:
             return
-        task = asyncio.get_running_loop().create_task(self._exchange_with(link, number))
+        task = asyncio.get_running_loop().create_task(self._exchange_ring(link, number))
         self._exchanging[link.address] = task
         task.add_done_callback(lambda _: self._exchanging.pop(link.address, None))
 
-    async def _exchange_with(self, link: Link, number: int) -> None:
+    async def _exchange_ring(self, link: Link, number: int) -> None:
         try:
             async with asyncio.timeout(EXCHANGE_TIMEOUT_S):
                 if number < self.epoch.number:
-                    await link.ask(wire.PUSH_RING, 0, b"", encode_epoch(self.epoch))
+                    await link.request(wire.PUSH_RING, 0, b"", encode_epoch(self.epoch))
                     return
                 call = wire.encode(wire.RingCall(self.epoch.number))
-                frame = await link.ask(wire.RING, 0, call)
+                frame = await link.request(wire.RING, 0, call)
             if frame.status == wire.OK and len(frame.body):
                 self.install(decode_epoch(bytes(frame.body), link.address))
         except TimeoutError:
@@ -229,14 +231,14 @@ class Cluster:
         except Corrupt as error:
             log.error("%s has a ring that cannot be read: %s", link.address, error.message)
 
-    async def learn(self, number: int) -> None:
-        """Wait up to `LEARN_TIMEOUT_S` for epoch `number` to be installed."""
-        deadline = asyncio.get_running_loop().time() + LEARN_TIMEOUT_S
+    async def wait_for_epoch(self, number: int) -> None:
+        """Wait up to `EPOCH_WAIT_S` for epoch `number` to be installed."""
+        deadline = asyncio.get_running_loop().time() + EPOCH_WAIT_S
         while self.epoch.number < number:
             remaining_s = deadline - asyncio.get_running_loop().time()
             try:
                 async with asyncio.timeout(remaining_s):
-                    await self._learned.wait()
+                    await self._epoch_installed.wait()
             except TimeoutError:
                 return
 
@@ -270,10 +272,13 @@ class Cluster:
             for link in pair:
                 link.close()
 
-    def reaches_most(self) -> bool:
+    def is_mostly_reachable(self) -> bool:
         """Return True if enough devices are connected to serve most names."""
         return (
-            reach(self.epoch, {target.device for target in self.targets if target.link.up}) >= 0.5
+            available_fraction(
+                self.epoch, {target.device for target in self.targets if target.link.up}
+            )
+            >= 0.5
         )
 
     # -- Placement --------------------------------------------------------------------------------

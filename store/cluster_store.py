@@ -21,7 +21,7 @@ from store.blobs import Blobs
 from store.body import BodyWriter, StoredBody, read_extents, slice_extents
 from store.capacity import LOW_SPACE_DELAY_S, Capacity
 from store.cluster import Cluster
-from store.containers import Containers, Handle, find_policy
+from store.containers import ContainerHandle, Containers, find_policy
 from store.contract import (
     AttributeChange,
     Change,
@@ -32,11 +32,11 @@ from store.contract import (
     VersionDelete,
 )
 from store.decision import (
-    Decision,
-    Deletion,
+    DeleteMutation,
     NothingRemoved,
-    Pruning,
-    Removal,
+    PruneMutation,
+    PutMutation,
+    RemoveVersionsMutation,
 )
 from store.object_records import (
     ObjectRecords,
@@ -45,10 +45,10 @@ from store.object_records import (
     register_of,
 )
 from store.object_update import update_metadata
-from store.policy_transition import Move
+from store.policy_transition import PolicyTransition
 from store.purge import Purge
 from store.ranges import Ranges
-from store.reader_leases import Readers
+from store.reader_leases import ReaderLeases
 from store.reaper import DELAY_S, Reaper
 from store.record import (
     OBJECTS,
@@ -67,7 +67,7 @@ from store.record import (
     StoredObject,
     VersionSummary,
 )
-from store.register_types import Mutated, NewRecord, Register, same
+from store.register_types import MutationResult, NewRecord, Register, unchanged_record
 from store.registers import Registers
 from store.version_listing import VersionListing
 
@@ -91,11 +91,16 @@ class ClusterStore:
         self._containers = Containers(cluster, self.registers, self._ranges, broken=broken)
         self.blobs = Blobs(cluster)
         self._capacity = capacity = Capacity(cluster) if reap_delay_s > LOW_SPACE_DELAY_S else None
-        self.readers = Readers(
+        self.readers = ReaderLeases(
             cluster.env, self.blobs, self.registers, self._ranges, reap_delay_s, capacity
         )
         self.reaper = Reaper(
-            cluster.env, self.blobs, self.registers, reap_delay_s, self.readers.all, capacity
+            cluster.env,
+            self.blobs,
+            self.registers,
+            reap_delay_s,
+            self.readers.blobs_being_read,
+            capacity,
         )
         self.purge = Purge(self.registers, self._ranges, self._containers, self.reaper)
         self.records = ObjectRecords(
@@ -107,7 +112,7 @@ class ClusterStore:
             long_version_bytes=long_version_bytes,
             broken=broken,
         )
-        self.time = self.records.time
+        self.time = self.records.deletion_clock
         # Bound directly, so that reads pass through no extra coroutine.
         self.get_object = self.records.get_object
         self.own_blobs = self.records.own_blobs
@@ -179,7 +184,7 @@ class ClusterStore:
         self, account: str, container: str, query: ListQuery, *, space: str = OBJECTS
     ) -> ObjectPage:
 
-        async def use(handle: Handle) -> ObjectPage:
+        async def use(handle: ContainerHandle) -> ObjectPage:
             stage = handle.record.stage
             listed = await self._ranges.page(handle.range_id(space), stage, query, VersionSummary)
             memo = {} if listed.memo is None else listed.memo
@@ -189,7 +194,7 @@ class ClusterStore:
                 page = memo[ObjectPage] = ObjectPage(rows, listed.truncated, memo)
             return page
 
-        return await self._containers.at_stage(account, container, use)
+        return await self._containers.with_handle(account, container, use)
 
     # -- Objects ----------------------------------------------------------------------------------
 
@@ -246,14 +251,14 @@ class ClusterStore:
             await writer.abandon()
             raise
         try:
-            return await self.records.commit(where, Decision(self._env, draft, stored, check))
+            return await self.records.commit(where, PutMutation(self._env, draft, stored, check))
         except Refused:
             # After any other error the record may still commit, so the sweep decides about its
             # blobs.
             await writer.abandon()
             raise
 
-    def _policy(self, handle: Handle, name: str) -> Policy:
+    def _policy(self, handle: ContainerHandle, name: str) -> Policy:
         """Return the named storage policy, or the container's if `name` is empty.
 
         Raises:
@@ -274,7 +279,7 @@ class ClusterStore:
         stored: Callable[[], None] | None = None,
     ) -> Coroutine[Any, Any, StoredObject]:
         if series and draft.etag is not None and len(body) <= INLINE_BYTES_MAX:
-            decision = Decision(self._env, draft, StoredBody((), body, len(body), ""), check)
+            decision = PutMutation(self._env, draft, StoredBody((), body, len(body), ""), check)
             sent = self.records.send_next(where, decision, series, stored)
             if sent is not None:
                 return sent
@@ -287,14 +292,14 @@ class ClusterStore:
         if draft.etag is None:
             raise Refused("EtagRequired", "a body stored in a single call needs an ETag")
         if len(body) <= INLINE_BYTES_MAX:
-            decision = Decision(self._env, draft, StoredBody((), body, len(body), ""), check)
+            decision = PutMutation(self._env, draft, StoredBody((), body, len(body), ""), check)
             return await self.records.commit(where, decision, series=series)
         handle = await self._containers.cached(where.account, where.container)
         policy = self._cluster.policies[handle.record.policy]
         writer = BodyWriter(self._env, self.blobs, policy, handle.range_id(where.space))
         stored = await writer.write_bytes(body)
         try:
-            decision = Decision(self._env, draft, stored, check)
+            decision = PutMutation(self._env, draft, stored, check)
             return await self.records.commit(where, decision, series=series)
         except Refused:
             await writer.abandon()
@@ -347,15 +352,20 @@ class ClusterStore:
             if record.overflow:  # The overflow record references the blobs.
                 if body is not None:
                     overflow_name = overflow_name_of(where, record.overflow)
-                    await self._move(overflow_name, Move(self._env, record, expected_manifest, body, {}))
+                    await self._move(
+                        overflow_name,
+                        PolicyTransition(self._env, record, expected_manifest, body, {}),
+                    )
                 body, expected_manifest = None, ()
-            await self._move(where, Move(self._env, record, expected_manifest, body, change, check))
+            await self._move(
+                where, PolicyTransition(self._env, record, expected_manifest, body, change, check)
+            )
         except Refused:
             if body is not None:
                 await writer.abandon()
             raise
 
-    async def _move(self, where: ObjectName, decide: Move) -> None:
+    async def _move(self, where: ObjectName, decide: PolicyTransition) -> None:
         outcome = await self.records.mutate(where, decide, needs_inline=True)
         if outcome.certain:
             for version in decide.replaced_versions(outcome.before):
@@ -383,22 +393,22 @@ class ClusterStore:
         self, account: str, container: str, objects: Sequence[str], *, space: str = OBJECTS
     ) -> None:
 
-        async def use(handle: Handle) -> None:
+        async def use(handle: ContainerHandle) -> None:
             object_names = [ObjectName(account, container, name, space) for name in objects]
             registers = [register_of(handle, where) for where in object_names]
             await self.registers.overwrite(registers, NewRecord(envelope.NIL))
 
         for name in objects:
             names.check_names(account, container, name)
-        await self._containers.at_stage(account, container, use)
+        await self._containers.with_handle(account, container, use)
 
     async def delete_object(
         self, where: ObjectName, *, check: Check | None = None
     ) -> ObjectRecord | None:
         names.check_names(where.account, where.container, where.name)
-        decide = Deletion(self._env, check)
+        decide = DeleteMutation(self._env, check)
         outcome = await self.records.supersede(where, decide)
-        self.reaper.replaced(outcome, decide.new_record)
+        self.reaper.retire_replaced(outcome, decide.new_record)
         if decide.new_record is None and decide.deleted is None:
             # The object had expired. It has now also been removed from listings.
             raise no_object(where)
@@ -424,22 +434,24 @@ class ClusterStore:
     ) -> Sequence[ObjectRecord | RingstackError]:
         """Permanently delete several versions of one key; `Store` describes the result."""
         names.check_names(where.account, where.container, where.name)
-        decide = Removal(self._env, requests)
+        decide = RemoveVersionsMutation(self._env, requests)
         try:
             outcome = await self.records.supersede(where, decide)
         except NothingRemoved:
             return decide.results
-        self.reaper.replaced(outcome, decide.new_record)
+        self.reaper.retire_replaced(outcome, decide.new_record)
         return decide.results
 
     async def prune_versions(self, where: ObjectName, choose: Choose) -> Sequence[ObjectRecord]:
         names.check_names(where.account, where.container, where.name)
-        decide = Pruning(self._env, choose)
+        decide = PruneMutation(self._env, choose)
         outcome = await self.records.supersede(where, decide)
-        self.reaper.replaced(outcome, decide.new_record)
+        self.reaper.retire_replaced(outcome, decide.new_record)
         return decide.deleted
 
-    async def expire(self, register: Register, now_us: int) -> tuple[Mutated, ObjectRecord | None]:
+    async def expire(
+        self, register: Register, now_us: int
+    ) -> tuple[MutationResult, ObjectRecord | None]:
         """Delete an expired object, as `ObjectRecords.expire` describes."""
         return await self.records.expire(register, now_us, self._policies[0])
 
@@ -468,7 +480,7 @@ class ClusterStore:
         stored = StoredBody(record.manifest, source.inline, record.body_size, record.etag, stamp)
         draft = draft._replace(size=record.size if draft.size is None else draft.size)
         same_record = record if is_self_copy else None
-        decision = Decision(self._env, draft, stored, check, shared=True, source=same_record)
+        decision = PutMutation(self._env, draft, stored, check, shared=True, source=same_record)
         return await self.records.commit(where, decision)
 
     async def _copy_written(
@@ -488,7 +500,7 @@ class ClusterStore:
         )
         try:
             return await self.records.commit(
-                where, Decision(self._env, draft, body, check, source=same_record)
+                where, PutMutation(self._env, draft, body, check, source=same_record)
             )
         except Refused:
             await writer.abandon()
@@ -521,23 +533,27 @@ class ClusterStore:
         size = sum(extent.length for extent in manifest)
         stamp = min(stamp, await self.blobs.touch(manifest))
         stored = StoredBody(tuple(manifest), b"", size, draft.etag, stamp)
-        decision = Decision(self._env, draft, stored, check, shared=not sole_owner, borrowed=sole_owner)
+        decision = PutMutation(
+            self._env, draft, stored, check, shared=not sole_owner, borrowed=sole_owner
+        )
         return await self.records.commit(where, decision, request_id=request_id)
 
     async def new_request(self, where: ObjectName) -> bytes:
 
-        async def use(handle: Handle) -> bytes:
+        async def use(handle: ContainerHandle) -> bytes:
             return await self.registers.new_request(register_of(handle, where))
 
-        return await self._containers.at_stage(where.account, where.container, use)
+        return await self._containers.with_handle(where.account, where.container, use)
 
     async def cancel_request(self, where: ObjectName, request_id: bytes) -> bool:
-        outcome = await self.records.mutate(where, same, needs_inline=True, request_id=request_id)
+        outcome = await self.records.mutate(
+            where, unchanged_record, needs_inline=True, request_id=request_id
+        )
         return outcome.new is not None
 
     async def _compose_small(
         self, pieces: Sequence[tuple[StoredObject, int, int]], draft: Draft, check: Check | None
-    ) -> Decision:
+    ) -> PutMutation:
         parts = [
             bytes(piece)
             for source, start, length in pieces
@@ -545,7 +561,7 @@ class ClusterStore:
         ]
         inline = b"".join(parts)
         stored = StoredBody((), inline, len(inline), draft.etag or "")
-        return Decision(self._env, draft, stored, check)
+        return PutMutation(self._env, draft, stored, check)
 
     async def _manifest_of(
         self, where: ObjectName, pieces: Sequence[tuple[StoredObject, int, int]], policy: str

@@ -10,7 +10,9 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-async def each(items: Iterable[T], function: Callable[[T], Awaitable[R]], *, at_once: int) -> list[R]:
+async def map_concurrently(
+    items: Iterable[T], function: Callable[[T], Awaitable[R]], *, at_once: int
+) -> list[R]:
     """Call the function on every item, `at_once` at a time, and return results in order.
 
     The first failure is raised.

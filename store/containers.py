@@ -34,7 +34,7 @@ from ring.policy import Policy
 from store import envelope, names, object_lock, propose
 from store.cluster import Cluster
 from store.contract import AttributeChange
-from store.ranges import Listed, Ranges, Totals
+from store.ranges import ListedPage, Ranges, Totals
 from store.record import (
     OBJECTS,
     PARTS,
@@ -48,7 +48,7 @@ from store.record import (
     ListQuery,
     Summary,
 )
-from store.register_types import NewRecord, Register, Stored
+from store.register_types import NewRecord, Register, StoredRecord
 from store.registers import Registers
 from store.round import Round
 from store.versions import ATTRIBUTE
@@ -61,13 +61,13 @@ CACHE_MAX = 10_000
 STALE_TRIES = 5
 # Attributes that govern new objects and the versions they replace. Writers must use their latest
 # values.
-BINDING = frozenset({ATTRIBUTE, object_lock.BUCKET})
+FENCED_ATTRIBUTES = frozenset({ATTRIBUTE, object_lock.BUCKET})
 FENCE_TIMEOUT_S = 3.0
 
 T = TypeVar("T")
 
 
-class Handle(NamedTuple):
+class ContainerHandle(NamedTuple):
     """A container record and its register version, as object operations need them."""
 
     record: ContainerRecord
@@ -80,7 +80,7 @@ class Handle(NamedTuple):
 
 # Takes the account, container, fenced handle and time. Returns whether any data remains to be
 # purged.
-Promise = Callable[[str, str, Handle, int], Awaitable[bool]]
+RecordPurgeIntent = Callable[[str, str, ContainerHandle, int], Awaitable[bool]]
 
 
 class Containers:
@@ -99,7 +99,7 @@ class Containers:
         self._env: Env = cluster.env
         self._registers = registers
         self._ranges = ranges
-        self._cache: dict[tuple[str, str], tuple[float, Handle]] = {}
+        self._cache: dict[tuple[str, str], tuple[float, ContainerHandle]] = {}
 
     # -- Accounts ---------------------------------------------------------------------------------
 
@@ -133,7 +133,7 @@ class Containers:
         names.check_names(account)
         now = self._env.wall_us()
 
-        def merge(current: Stored) -> NewRecord:
+        def merge(current: StoredRecord) -> NewRecord:
             old = names.decode_account(current.record) if current.exists else None
             attributes = names.merge_attributes(old.attributes if old else {}, change)
             created = old.created_us if old else now
@@ -145,7 +145,7 @@ class Containers:
     async def list_containers(self, account: str, query: ListQuery) -> ContainerPage:
         """Return a page of containers with their statistics."""
         names.check_names(account)
-        listed: Listed[ContainerRecord] = await self._ranges.page(
+        listed: ListedPage[ContainerRecord] = await self._ranges.page(
             account_range_id(account), 0, query, ContainerRecord
         )
         summaries = [row.summary for row in listed.rows if row.summary is not None]
@@ -180,7 +180,7 @@ class Containers:
         bytes_by_container: dict[str, int] = {}
         marker = ""
         while True:
-            page: Listed[ContainerRecord] = await self._ranges.page(
+            page: ListedPage[ContainerRecord] = await self._ranges.page(
                 account_range_id(account), 0, ListQuery(marker=marker), ContainerRecord
             )
             summaries = {row.name: row.summary for row in page.rows if row.summary is not None}
@@ -217,7 +217,7 @@ class Containers:
         incarnation = self._env.random_bytes(16)
         default = self._cluster.epoch.default_policy
 
-        def merge(current: Stored) -> NewRecord:
+        def merge(current: StoredRecord) -> NewRecord:
             if not current.exists:
                 attributes = names.merge_attributes({}, change)
                 chosen = (policy or default).id
@@ -229,7 +229,7 @@ class Containers:
             old = names.decode_container(current.record)
             if policy is not None and policy.id != old.policy:
                 raise Conflict("PolicyMismatch", "the container exists with another storage policy")
-            return names.container_entry(_changed(old, change, now))
+            return names.container_entry(_with_attributes(old, change, now))
 
         outcome = await self._registers.mutate(self._register(account, container), merge)
         await self._after_update(account, container, change)
@@ -239,24 +239,24 @@ class Containers:
             return names.decode_container(outcome.before.record).incarnation == incarnation
         return names.decode_container(outcome.new.record).incarnation == incarnation
 
-    async def read(self, account: str, container: str) -> Handle:
+    async def read(self, account: str, container: str) -> ContainerHandle:
         """Read the confirmed container record, or raise NotFound("NoSuchContainer")."""
         names.check_names(account, container)
         stored = await self._registers.read(self._register(account, container))
         if not stored.exists:
             self.evict(account, container)
             raise _no_container(container)
-        handle = Handle(names.decode_container(stored.record), stored.ballot)
+        handle = ContainerHandle(names.decode_container(stored.record), stored.ballot)
         if len(self._cache) >= CACHE_MAX:
             self._cache.clear()
         self._cache[account, container] = (asyncio.get_running_loop().time(), handle)
         return handle
 
-    async def cached(self, account: str, container: str) -> Handle:
+    async def cached(self, account: str, container: str) -> ContainerHandle:
         """Return the container's handle, at most CACHE_S old."""
         return self.peek(account, container) or await self.read(account, container)
 
-    def peek(self, account: str, container: str) -> Handle | None:
+    def peek(self, account: str, container: str) -> ContainerHandle | None:
         """Return the cached handle if it is younger than CACHE_S, otherwise None."""
         entry = self._cache.get((account, container))
         if entry is not None and 0 <= asyncio.get_running_loop().time() - entry[0] < CACHE_S:
@@ -278,11 +278,11 @@ class Containers:
         names.check_names(account, container)
         now = self._env.wall_us()
 
-        def merge(current: Stored) -> NewRecord:
+        def merge(current: StoredRecord) -> NewRecord:
             if not current.exists:
                 raise _no_container(container)
             return names.container_entry(
-                _changed(names.decode_container(current.record), change, now)
+                _with_attributes(names.decode_container(current.record), change, now)
             )
 
         await self._registers.mutate(self._register(account, container), merge)
@@ -295,14 +295,16 @@ class Containers:
         rejects their writes as stale, so they read the record again.
         """
         self.evict(account, container)
-        if not BINDING.isdisjoint(change) and "versions-unfenced" not in self._broken:
+        if not FENCED_ATTRIBUTES.isdisjoint(change) and "versions-unfenced" not in self._broken:
             handle = await self.read(account, container)
             with contextlib.suppress(Stale):  # The range is already fenced at a later stage.
                 await self._fence(handle.range_id(OBJECTS), handle.record.stage)
 
     # -- Deletion ---------------------------------------------------------------------------------
 
-    async def delete(self, account: str, container: str, record_intent: Promise) -> Handle | None:
+    async def delete(
+        self, account: str, container: str, record_intent: RecordPurgeIntent
+    ) -> ContainerHandle | None:
         """Delete an empty container.
 
         Return its last handle if the callback reported data left to purge, otherwise None.
@@ -310,43 +312,47 @@ class Containers:
         for _ in range(STALE_TRIES):
             handle = await self.read(account, container)
             try:
-                if await self._occupied(handle, handle.record.stage):
+                if await self._has_objects(handle, handle.record.stage):
                     raise Conflict("ContainerNotEmpty", f"container {container!r} is not empty")
                 to_purge = await self._delete_fenced(account, container, handle, record_intent)
             except Stale as stale:
-                await self._repair(account, container, stale.stage)
+                await self._raise_recorded_stage(account, container, stale.stage)
                 continue
             except Moved as moved:
-                await self._cluster.learn(moved.epoch)
+                await self._cluster.wait_for_epoch(moved.epoch)
                 continue
-            except _Changed:
+            except _ConcurrentChange:
                 continue
             self.evict(account, container)
             return to_purge
         raise Unavailable("Contended", "the container is being modified concurrently; try again")
 
     async def _delete_fenced(
-        self, account: str, container: str, handle: Handle, record_intent: Promise
-    ) -> Handle | None:
+        self,
+        account: str,
+        container: str,
+        handle: ContainerHandle,
+        record_intent: RecordPurgeIntent,
+    ) -> ContainerHandle | None:
         stage = handle.record.stage + 1
         for space in SPACES:
             await self._fence(handle.range_id(space), stage)
-        if await self._occupied(handle, stage):
-            await self._repair(account, container, stage)
+        if await self._has_objects(handle, stage):
+            await self._raise_recorded_stage(account, container, stage)
             raise Conflict("ContainerNotEmpty", f"container {container!r} is not empty")
 
         fenced = handle._replace(record=msgspec.structs.replace(handle.record, stage=stage))
         needs_purge = await record_intent(account, container, fenced, self._env.wall_us())
 
-        def bury(current: Stored) -> NewRecord:
+        def bury(current: StoredRecord) -> NewRecord:
             if current.ballot != handle.version:
-                raise _Changed("Changed", "the container was modified concurrently")
+                raise _ConcurrentChange("Changed", "the container was modified concurrently")
             return NewRecord(envelope.NIL)
 
         await self._registers.mutate(self._register(account, container), bury)
         return fenced if needs_purge else None
 
-    async def _occupied(self, handle: Handle, stage: int) -> bool:
+    async def _has_objects(self, handle: ContainerHandle, stage: int) -> bool:
         objects, query = handle.range_id(OBJECTS), ListQuery(limit=1)
         page = await self._ranges.page(objects, stage, query, Summary, hidden=True)
         return bool(page.rows)
@@ -358,17 +364,17 @@ class Containers:
         replies = await Round(targets, wire.FENCE, lambda _: head, enough=majority.granted).run(
             timeout_s=FENCE_TIMEOUT_S
         )
-        propose.check_placed(replies)
-        later = propose.fenced(replies)
+        propose.raise_if_moved(replies)
+        later = propose.find_fence(replies)
         if later is not None:
             raise Stale(later.stage)
         if not majority.granted(replies):
             raise Unavailable("NoMajority", "no majority of the index replicas is responding")
 
-    async def _repair(self, account: str, container: str, stage: int) -> None:
+    async def _raise_recorded_stage(self, account: str, container: str, stage: int) -> None:
         """Raise a live container's recorded stage to the stage of its fence."""
 
-        def lift(current: Stored) -> NewRecord | None:
+        def lift(current: StoredRecord) -> NewRecord | None:
             if not current.exists:
                 raise _no_container(container)
             old = names.decode_container(current.record)
@@ -379,8 +385,8 @@ class Containers:
         await self._registers.mutate(self._register(account, container), lift)
         self.evict(account, container)
 
-    async def at_stage(
-        self, account: str, container: str, use: Callable[[Handle], Awaitable[T]]
+    async def with_handle(
+        self, account: str, container: str, use: Callable[[ContainerHandle], Awaitable[T]]
     ) -> T:
         """Call `use` with the container's handle, reloading it and retrying if stale."""
         handle = await self.cached(account, container)
@@ -391,23 +397,23 @@ class Containers:
                 fresh = await self.read(account, container)
                 if fresh.record.stage < stale.stage:
                     if fresh.record.incarnation == handle.record.incarnation:
-                        await self._repair(account, container, stale.stage)
+                        await self._raise_recorded_stage(account, container, stale.stage)
                     fresh = await self.read(account, container)
                 handle = fresh
         raise Unavailable("Contended", "the container is being modified concurrently; try again")
 
 
-class _Changed(PreconditionFailed):
+class _ConcurrentChange(PreconditionFailed):
     """Another writer changed the container's record between the steps of a deletion."""
 
 
-def _changed(old: ContainerRecord, change: AttributeChange, now_us: int) -> ContainerRecord:
+def _with_attributes(old: ContainerRecord, change: AttributeChange, now_us: int) -> ContainerRecord:
     """Return the record with merged attributes.
 
     The stage increases if the versioning or Object Lock setting changed.
     """
     attributes = names.merge_attributes(old.attributes, change)
-    is_same = all(attributes.get(key) == old.attributes.get(key) for key in BINDING)
+    is_same = all(attributes.get(key) == old.attributes.get(key) for key in FENCED_ATTRIBUTES)
     return msgspec.structs.replace(
         old,
         modified_us=max(now_us, old.modified_us),

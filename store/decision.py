@@ -13,21 +13,21 @@ from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, Refused, RingstackError
 from objectd import wire
 from store import envelope, names, object_lock, version_order, versions
-from store.blobs import Written
+from store.blobs import WrittenBlob
 from store.body import StoredBody
 from store.contract import Check, Choose, VersionDelete
 from store.record import Draft, ObjectRecord, Versions
-from store.register_types import NewRecord, Stored
+from store.register_types import NewRecord, StoredRecord
 from store.versions import ENABLED, NULL
 
 
-def existing_object(stored: Stored, env: Env) -> ObjectRecord | None:
+def existing_object(stored: StoredRecord, env: Env) -> ObjectRecord | None:
     """Return a register's current object, or None if it is deleted or expired."""
     record = stored_record(stored)
     return None if record is None or is_deleted_or_expired(record, env.wall_us()) else record
 
 
-def stored_record(stored: Stored) -> ObjectRecord | None:
+def stored_record(stored: StoredRecord) -> ObjectRecord | None:
     """Return a register's newest version, even if it is a marker or has expired."""
     return names.decode_object(stored.record) if stored.exists else None
 
@@ -56,7 +56,7 @@ def live_versions(
     return history
 
 
-class InlineBody(Refused):
+class BlobNeeded(Refused):
     """Signal that an inline body must be written to a blob before a retry.
 
     Only the newest version may keep its body in the register.
@@ -67,7 +67,7 @@ class InlineBody(Refused):
         self.inline = inline
 
 
-class LongVersion(Refused):
+class VersionTooLong(Refused):
     """Signal that a version's long fields must first move to an overflow record."""
 
     def __init__(self, record: ObjectRecord) -> None:
@@ -99,7 +99,7 @@ class VersioningNeeded(Refused):
         self.container = container
 
 
-class Succession(ABC):
+class VersionedMutation(ABC):
     """Base class for object mutations that may have to keep older versions.
 
     Attributes:
@@ -107,7 +107,7 @@ class Succession(ABC):
         `moved`: Blobs written for formerly inline bodies, by body.
         `overflow_names`: Names of overflow records, by encoded version.
         `fetched`: Overflow records and the stamp of their blobs, by name.
-        `certain_us`: Confirmed time for checking lock expiry, or None until requested.
+        `confirmed_us`: Confirmed time for checking lock expiry, or None until requested.
         `new_record`: The record produced by the last call, or None if nothing remains.
     """
 
@@ -121,14 +121,14 @@ class Succession(ABC):
         self.versioning = ""
         self._long_bytes = versions.LONG_BYTES
         self._container: Mapping[str, str] = {}
-        self.moved: dict[bytes, Written] = {}
+        self.inline_blobs: dict[bytes, WrittenBlob] = {}
         self.overflow_names: dict[bytes, str] = {}
-        self.fetched: dict[str, tuple[ObjectRecord, int]] = {}
-        self.certain_us: int | None = None
+        self.fetched_overflows: dict[str, tuple[ObjectRecord, int]] = {}
+        self.confirmed_us: int | None = None
         self.new_record: ObjectRecord | None = None
 
     @abstractmethod
-    def __call__(self, current: Stored) -> NewRecord | None:
+    def __call__(self, current: StoredRecord) -> NewRecord | None:
         """Return the new record, or None to keep the current one. Raise to reject."""
 
     def set_container(self, versioning: str, container: Mapping[str, str], long_bytes: int) -> None:
@@ -144,9 +144,9 @@ class Succession(ABC):
         """Raise Refused("ObjectLocked") if locked, or TimeNeeded to confirm the clock."""
         object_lock.check_removal(version.attributes, self._env.wall_us(), bypass=bypass)
         if object_lock.UNTIL in version.attributes:
-            if self.certain_us is None:
+            if self.confirmed_us is None:
                 raise TimeNeeded
-            object_lock.check_removal(version.attributes, self.certain_us, bypass=bypass)
+            object_lock.check_removal(version.attributes, self.confirmed_us, bypass=bypass)
 
     def _is_removable(self, version: ObjectRecord) -> bool:
         """Return True if no lock protects the version. May raise TimeNeeded."""
@@ -167,7 +167,7 @@ class Succession(ABC):
         """Return the register entry for a new version or marker and the older versions.
 
         Raises:
-            `InlineBody`: The previous version's body must first become a blob.
+            `BlobNeeded`: The previous version's body must first become a blob.
             Refused: A locked null version would be replaced (ObjectLocked).
         """
         version_id = NULL
@@ -180,48 +180,50 @@ class Succession(ABC):
         ):
             expired = versions.without_history(before)
             if self._is_removable(expired):
-                before = versions.without(before, expired)
+                before = versions.without_version(before, expired)
         if version_id == NULL:
             for version in versions.history(before):
                 if version.version_id == NULL:
                     self._check_removal(version)
         if before is not None and (version_id != NULL or before.version_id != NULL):
             if before.body_size and not before.manifest and not before.overflow:
-                if inline not in self.moved:
-                    raise InlineBody(inline)
-                written = self.moved[inline]
+                if inline not in self.inline_blobs:
+                    raise BlobNeeded(inline)
+                written = self.inline_blobs[inline]
                 before = replace(before, manifest=(written.extent,))
                 stamp = min(stamp, written.stamp)
             if new.manifest:  # A copy of an older version shares that version's blobs.
-                with_shared = versions.changed(
+                with_shared = versions.update_version(
                     before,
                     lambda version: version.manifest == new.manifest,
                     lambda version: replace(version, shared=True, borrowed=False),
                 )
                 if with_shared is not None:
                     before, new = with_shared, replace(new, shared=True, borrowed=False)
-            before = self._short(before)
+            before = self._strip_long_fields(before)
         self.new_record = versions.push_version(new, before, version_id)
         return names.object_entry(self.new_record, b"", stamp=stamp)
 
-    def _short(self, before: ObjectRecord) -> ObjectRecord:
+    def _strip_long_fields(self, before: ObjectRecord) -> ObjectRecord:
         """Strip the long fields from a version that is about to become an older one.
 
         Raises:
-            `LongVersion`: Its overflow record has not been written yet.
+            `VersionTooLong`: Its overflow record has not been written yet.
         """
         version = versions.without_history(before)
         if version.overflow or version.is_marker:
             return before
         packed = names.encode_object(version)
-        has_many = before.versions is not None and before.versions.older_count >= versions.MANY
+        has_many = (
+            before.versions is not None and before.versions.older_count >= versions.MANY_VERSIONS
+        )
         if len(packed) <= (self._long_bytes // 8 if has_many else self._long_bytes):
             return before
         if packed not in self.overflow_names:
-            raise LongVersion(version)
+            raise VersionTooLong(version)
         return versions.strip_overflow(before, self.overflow_names[packed])
 
-    def _without(
+    def _entry_without(
         self, history: list[ObjectRecord], removed: set[bytes], inline: bytes
     ) -> NewRecord:
         """Return the entry for `history` without the `removed` ids. Raises OverflowNeeded."""
@@ -241,22 +243,22 @@ class Succession(ABC):
         stamp = wire.NOTHING_NEW
         if remaining and remaining[0].overflow:
             name = remaining[0].overflow
-            if name not in self.fetched:
+            if name not in self.fetched_overflows:
                 raise OverflowNeeded(name)
-            overflow, stamp = self.fetched[name]
+            overflow, stamp = self.fetched_overflows[name]
             newest = versions.merge_overflow(remaining[0], overflow)
             version_info = replace(newest.versions or Versions(NULL), overflow="")
             remaining = [
                 replace(newest, versions=version_info, shared=True, borrowed=False),
                 *remaining[1:],
             ]
-        self.new_record = versions.joined(remaining)
+        self.new_record = versions.combine(remaining)
         if self.new_record is None:
             return NewRecord(envelope.NIL)
         return names.object_entry(self.new_record, inline, stamp=stamp)
 
 
-class Decision(Succession):
+class PutMutation(VersionedMutation):
     """The `Decide` callback that writes an object.
 
     `Registers` may call it repeatedly. See `ObjectRecord` for `shared` and `borrowed`. A record
@@ -278,11 +280,11 @@ class Decision(Succession):
         super().__init__(env, check)
         self._draft = draft
         self.body = body
-        self._owning = (shared and bool(body.manifest), borrowed)
+        self._ownership = (shared and bool(body.manifest), borrowed)
         self._source = source
         self.new_record: ObjectRecord
 
-    def __call__(self, current: Stored) -> NewRecord:
+    def __call__(self, current: StoredRecord) -> NewRecord:
         """Return the new record. Exceptions from `check` propagate."""
         before = stored_record(current)
         old = (
@@ -298,7 +300,7 @@ class Decision(Succession):
             attributes = object_lock.with_default(
                 attributes, self._container, self.retention_start_us
             )
-        shared, borrowed = self._owning
+        shared, borrowed = self._ownership
         if old is not None and body.manifest and old.manifest == body.manifest:
             shared, borrowed = old.shared, old.borrowed
         self.new_record = ObjectRecord(
@@ -328,12 +330,12 @@ class Decision(Succession):
     ) -> None:
         """Raise SourceChanged unless the source is still current or a kept version."""
         if not self.versioning:
-            unchanged(source, None)(old)
+            source_unchanged_check(source, None)(old)
         elif _comparable(source) not in map(_comparable, versions.history(before)):
             raise source_changed()
 
 
-class Deletion(Succession):
+class DeleteMutation(VersionedMutation):
     """Mutation that deletes an object or adds a delete marker.
 
     `deleted` is the previous current object.
@@ -343,7 +345,7 @@ class Deletion(Succession):
         super().__init__(env, check)
         self.deleted: ObjectRecord | None = None
 
-    def __call__(self, current: Stored) -> NewRecord:
+    def __call__(self, current: StoredRecord) -> NewRecord:
         """Return a tombstone or a delete marker.
 
         Exceptions from `check` propagate.
@@ -368,7 +370,7 @@ class Deletion(Succession):
         return NewRecord(envelope.NIL)
 
 
-class Removal(Succession):
+class RemoveVersionsMutation(VersionedMutation):
     """Permanent deletion of versions of one key in a single mutation.
 
     `results` has one item per request: the deleted version, or the error that rejected it.
@@ -379,7 +381,7 @@ class Removal(Succession):
         self._requests = requests
         self.results: list[ObjectRecord | RingstackError] = []
 
-    def __call__(self, current: Stored) -> NewRecord:
+    def __call__(self, current: StoredRecord) -> NewRecord:
         """Return the remaining versions. Raises NothingRemoved if every request is rejected."""
         history = versions.history(stored_record(current))
         remaining = {version.version_id: version for version in history}
@@ -394,7 +396,7 @@ class Removal(Succession):
         removed = {version.version_id for version in history} - remaining.keys()
         if not removed:
             raise NothingRemoved
-        return self._without(history, removed, current.inline)
+        return self._entry_without(history, removed, current.inline)
 
     def _remove(self, request: VersionDelete, remaining: dict[bytes, ObjectRecord]) -> ObjectRecord:
         version = remaining.get(request.version_id)
@@ -407,13 +409,13 @@ class Removal(Succession):
 
 
 class NothingRemoved(Refused):
-    """Signal that a `Removal` rejected all its requests, so the register stays unchanged."""
+    """Signal that a `RemoveVersionsMutation` rejected all its requests, so the register stays unchanged."""
 
     def __init__(self) -> None:
         super().__init__("NothingRemoved", "none of the versions could be deleted")
 
 
-class Pruning(Succession):
+class PruneMutation(VersionedMutation):
     """Mutation that deletes the unlocked versions selected by `choose`.
 
     `choose` receives all versions, newest first. `deleted` lists the versions removed.
@@ -424,7 +426,7 @@ class Pruning(Succession):
         self._choose = choose
         self.deleted: list[ObjectRecord] = []
 
-    def __call__(self, current: Stored) -> NewRecord | None:
+    def __call__(self, current: StoredRecord) -> NewRecord | None:
         """Return the remaining versions, or None if nothing is deleted."""
         before = stored_record(current)
         history = versions.history(before)
@@ -436,10 +438,12 @@ class Pruning(Succession):
             del self.deleted[0]  # Otherwise an older version would become current.
         if not self.deleted:
             return None
-        return self._without(history, {gone.version_id for gone in self.deleted}, current.inline)
+        return self._entry_without(
+            history, {gone.version_id for gone in self.deleted}, current.inline
+        )
 
 
-class Expiry(Succession):
+class ExpireMutation(VersionedMutation):
     """Mutation that removes an expired object, with the effect of a DELETE.
 
     The caller sets `container_versioning` after `VersioningNeeded`. `stage` is the container's
@@ -452,7 +456,7 @@ class Expiry(Succession):
         self.container_versioning: str | None = None
         self._now_us = now_us
 
-    def __call__(self, current: Stored) -> NewRecord | None:
+    def __call__(self, current: StoredRecord) -> NewRecord | None:
         """Return the remaining versions or a delete marker.
 
         Raises:
@@ -472,7 +476,7 @@ class Expiry(Succession):
             new = ObjectRecord(self._later_than(record), 0, "", "", {}, (), 0, versions=marker)
             older = replace(record, expires_s=0, expires_in=None)
             return self._entry_with_history(new, older, current.inline, stamp=wire.NOTHING_NEW)
-        self.new_record = versions.ended(record, self._now_us)
+        self.new_record = versions.after_expiry(record, self._now_us)
         return (
             NewRecord(envelope.NIL)
             if self.new_record is None
@@ -501,7 +505,7 @@ def no_version() -> NotFound:
     return NotFound("NoSuchVersion", "there is no such version")
 
 
-def unchanged(source: ObjectRecord, check: Check | None) -> Check:
+def source_unchanged_check(source: ObjectRecord, check: Check | None) -> Check:
     """Build the check for a copy onto itself.
 
     It requires that the record still equals `source`, and then runs the client's `check`.

@@ -13,10 +13,10 @@ import xxhash
 
 from core.env import Env
 from core.errors import RingstackError
-from core.jump_safe_clock import LASTING_S, SECOND_US, JumpSafeClock
+from core.jump_safe_clock import JUMP_CONFIRM_S, SECOND_US, JumpSafeClock
 from store import names
 from store.record import ObjectRecord
-from store.register_types import NewRecord, Register, Stored
+from store.register_types import NewRecord, Register, StoredRecord
 from store.registers import Registers
 
 log = logging.getLogger("ringstack.expirer")
@@ -25,7 +25,7 @@ TIME_REGISTER = Register(xxhash.xxh3_128_digest(b"certain time"), b"note", 0)
 STORE_EVERY_US = 600 * SECOND_US
 
 
-class CertainTime:
+class DeletionClock:
     """One process's source of confirmed time."""
 
     def __init__(self, env: Env, registers: Registers) -> None:
@@ -33,7 +33,7 @@ class CertainTime:
         self._registers = registers
         self._clock: JumpSafeClock | None = None
         self._stored_us = 0
-        self._least_us = 0  # The latest confirmed time minus the monotonic clock at that moment.
+        self._offset_us = 0  # The latest confirmed time minus the monotonic clock at that moment.
 
     async def now_us(self) -> int:
         """Return the confirmed time, which is never later than the wall clock.
@@ -44,16 +44,16 @@ class CertainTime:
         wall_us, monotonic_s = self._env.wall_us(), asyncio.get_running_loop().time()
         if self._clock is None:
             self._stored_us = _stored_time_us(await self._registers.read(TIME_REGISTER))
-            self._least_us = self._stored_us - int(monotonic_s * SECOND_US)
-            is_near = not self._stored_us or wall_us - self._stored_us < LASTING_S * SECOND_US
+            self._offset_us = self._stored_us - int(monotonic_s * SECOND_US)
+            is_near = not self._stored_us or wall_us - self._stored_us < JUMP_CONFIRM_S * SECOND_US
             self._clock = JumpSafeClock(wall_us if is_near else self._stored_us, monotonic_s)
         now_us = self._clock.read_us(wall_us, monotonic_s)
-        self._least_us = max(self._least_us, now_us - int(monotonic_s * SECOND_US))
+        self._offset_us = max(self._offset_us, now_us - int(monotonic_s * SECOND_US))
         if now_us - self._stored_us >= STORE_EVERY_US:
             await self._store_time(now_us)
         return now_us
 
-    async def least_us(self) -> int:
+    async def lower_bound_us(self) -> int:
         """Return `now_us`, raised to the latest time known to have passed.
 
         Use it for periods that start now, where a slow clock is the risk.
@@ -62,12 +62,12 @@ class CertainTime:
             Unavailable: The stored time cannot be read.
         """
         now_us = await self.now_us()
-        return max(now_us, self._least_us + int(asyncio.get_running_loop().time() * SECOND_US))
+        return max(now_us, self._offset_us + int(asyncio.get_running_loop().time() * SECOND_US))
 
     async def _store_time(self, now_us: int) -> None:
         entry = names.object_entry(ObjectRecord(now_us, 0, "", "", {}, (), 0), b"")
 
-        def later(stored: Stored) -> NewRecord | None:
+        def later(stored: StoredRecord) -> NewRecord | None:
             return entry if _stored_time_us(stored) < now_us else None
 
         self._stored_us = now_us  # After a failure, retry only when the next update is due.
@@ -77,5 +77,5 @@ class CertainTime:
             log.info("could not record the current time: %s", error.message)
 
 
-def _stored_time_us(stored: Stored) -> int:
+def _stored_time_us(stored: StoredRecord) -> int:
     return names.decode_object(stored.record).modified_us if stored.exists else 0

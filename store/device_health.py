@@ -28,7 +28,7 @@ class DeviceHealth:
 
     def slow(self, device: int, now_s: float) -> bool:
         """Return True if the device was slow recently."""
-        return _holds(self._until_s, device, now_s)
+        return _is_active(self._until_s, device, now_s)
 
     def mark_full(self, device: int, now_s: float) -> None:
         """Record that the device rejected a piece because it is full."""
@@ -36,10 +36,10 @@ class DeviceHealth:
 
     def full(self, device: int, now_s: float) -> bool:
         """Return True if the device was full recently, so writes would waste time."""
-        return _holds(self._full_until_s, device, now_s)
+        return _is_active(self._full_until_s, device, now_s)
 
 
-def _holds(until: dict[int, float], device: int, now_s: float) -> bool:
+def _is_active(until: dict[int, float], device: int, now_s: float) -> bool:
     until_s = until.get(device)
     if until_s is None:
         return False

@@ -36,12 +36,12 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Envelope).decode
 
 
-def seal(envelope: Envelope) -> bytes:
+def encode_envelope(envelope: Envelope) -> bytes:
     """Encode an envelope."""
     return _encode(envelope)
 
 
-def unseal(meta: bytes | memoryview) -> Envelope:
+def decode_envelope(meta: bytes | memoryview) -> Envelope:
     """Decode a register's meta.
 
     An absent register has the empty envelope.
@@ -52,12 +52,12 @@ def unseal(meta: bytes | memoryview) -> Envelope:
     return _decode(meta) if len(meta) else EMPTY
 
 
-def raised(envelope: Envelope, floor: bytes) -> Envelope:
+def with_floor(envelope: Envelope, floor: bytes) -> Envelope:
     """Return the envelope with its lineage floor raised to the range's `floor`."""
     return msgspec.structs.replace(envelope, floor=floor) if floor > envelope.floor else envelope
 
 
-def descend(
+def child_envelope(
     parent: Envelope, request_id: bytes, record: bytes, *, lineage_max: int = LINEAGE_MAX
 ) -> Envelope:
     """Build a new version's envelope by adding `request_id` to the parent's lineage.
@@ -75,7 +75,7 @@ def descend(
     return Envelope(floor, tuple(keep), msgspec.Raw(record))
 
 
-def knows(envelope: Envelope, request_id: bytes) -> bool | None:
+def was_applied(envelope: Envelope, request_id: bytes) -> bool | None:
     """Return whether a request took effect, or None if it is too old to know."""
     if request_id in envelope.lineage:
         return True

@@ -17,7 +17,7 @@ from ring.policy import Policy
 from store.cluster import Cluster, Target
 from store.device_health import DeviceHealth
 from store.erasure import codec_of
-from store.hedged_read import HedgedRead, hedge_of, no_copy
+from store.hedged_read import HedgedRead, hedge_delay_s, no_copy_error
 from store.record import Extent
 
 WHOLE_PIECE = 1 << 40  # A length larger than any piece.
@@ -34,7 +34,7 @@ class CodedReader:
 
     def __init__(self, cluster: Cluster, health: DeviceHealth) -> None:
         self._cluster = cluster
-        self._slowness = health
+        self._health = health
 
     async def read(
         self, policy: Policy, extent: Extent, start: int, length: int
@@ -48,7 +48,7 @@ class CodedReader:
         ranged = await self._read_range(policy, extent, start, length)
         if ranged is not None:
             return ranged
-        fragments = await self.gather(policy, extent)
+        fragments = await self.fetch_fragments(policy, extent)
         codec = codec_of(policy)
         stripe = await self._cluster.env.offload(lambda: codec.decode(fragments, extent.blob_size))
         return memoryview(stripe)[start : start + length]
@@ -67,16 +67,18 @@ class CodedReader:
         if len(numbers) >= policy.data:
             return None
         primaries = self._cluster.blob_targets(extent.blob, policy)
-        if any(any(preference_key(self._slowness, primaries[number])) for number in numbers):
+        if any(any(preference_key(self._health, primaries[number])) for number in numbers):
             return None
         reads = []
         for number in numbers:
             low = max(start, number * share) - number * share
             high = min(start + length, (number + 1) * share) - number * share
-            read = self._part(primaries[number], extent.blob, number, skip + low, high - low)
+            read = self._read_fragment_range(
+                primaries[number], extent.blob, number, skip + low, high - low
+            )
             reads.append(asyncio.get_running_loop().create_task(read))
         try:
-            done, late = await asyncio.wait(reads, timeout=hedge_of(self._cluster))
+            done, late = await asyncio.wait(reads, timeout=hedge_delay_s(self._cluster))
         finally:
             for task in reads:
                 task.cancel()
@@ -88,18 +90,18 @@ class CodedReader:
             return None
         return b"".join(task.result() for task in reads)
 
-    async def _part(
+    async def _read_fragment_range(
         self, target: Target, blob: bytes, number: int, start: int, length: int
     ) -> bytes | memoryview:
         head = wire.encode(wire.GetBlob(blob, number, start, length))
         frame = await HedgedRead(
-            iter((target,)), head, self._slowness, hedge_of(self._cluster)
+            iter((target,)), head, self._health, hedge_delay_s(self._cluster)
         ).run()
         reply = wire.decode_blob_bytes(frame.head)
         skip = start - reply.start
         return memoryview(frame.body)[skip : skip + length]
 
-    async def gather(
+    async def fetch_fragments(
         self, policy: Policy, extent: Extent, *, last: Container[int] = ()
     ) -> dict[int, bytes]:
         """Fetch any k fragments of a stripe, keyed by number.
@@ -112,19 +114,17 @@ class CodedReader:
             Corrupt: Too few fragments verify.
             Unavailable: Too few devices respond.
         """
-        fetch = _Gathering(self._cluster, self._slowness, policy, extent.blob)
+        fetch = _FragmentFetch(self._cluster, self._health, policy, extent.blob)
         return await fetch.run(last)
 
 
-class _Gathering:
+class _FragmentFetch:
     """State of fetching one stripe's fragments."""
 
-    def __init__(
-        self, cluster: Cluster, health: DeviceHealth, policy: Policy, blob: bytes
-    ) -> None:
+    def __init__(self, cluster: Cluster, health: DeviceHealth, policy: Policy, blob: bytes) -> None:
         self._cluster = cluster
-        self._slowness = health
-        self._hedge_s = hedge_of(cluster)
+        self._health = health
+        self._hedge_s = hedge_delay_s(cluster)
         self._policy = policy
         self._blob = blob
         self._placement = cluster.placement
@@ -138,7 +138,7 @@ class _Gathering:
         primaries = self._primaries
         numbers = sorted(
             range(self._policy.width),
-            key=lambda n: (n in last, *preference_key(self._slowness, primaries[n]), n),
+            key=lambda n: (n in last, *preference_key(self._health, primaries[n]), n),
         )
         try:
             await self._collect(iter(numbers), home=True)
@@ -149,7 +149,7 @@ class _Gathering:
             for task in self._requests:
                 task.cancel()
         if self._missing:
-            raise no_copy(is_corrupt=self._is_corrupt)
+            raise no_copy_error(is_corrupt=self._is_corrupt)
         return self._fragments
 
     @property
@@ -181,7 +181,7 @@ class _Gathering:
 
     def _request_fragments(self, numbers: Iterator[int], *, home: bool) -> None:
         for number in numbers:
-            read = self._fragment(number, home=home)
+            read = self._fetch_fragment(number, home=home)
             self._requests[asyncio.get_running_loop().create_task(read)] = number
 
     def _record_result(self, number: int, task: asyncio.Task[bytes]) -> None:
@@ -193,11 +193,11 @@ class _Gathering:
         else:
             raise error
 
-    async def _fragment(self, number: int, *, home: bool) -> bytes:
+    async def _fetch_fragment(self, number: int, *, home: bool) -> bytes:
         head = wire.encode(wire.GetBlob(self._blob, number, 0, WHOLE_PIECE))
         targets: Iterator[Target] = iter((self._primaries[number],))
         if not home:
             targets = self._placement.blob_handoffs(self._blob, self._policy)
-        frame = await HedgedRead(targets, head, self._slowness).run()
+        frame = await HedgedRead(targets, head, self._health).run()
         self._cluster.observe_generation(wire.decode_blob_bytes(frame.head).stamp)
         return bytes(frame.body)

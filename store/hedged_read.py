@@ -20,7 +20,7 @@ BACKGROUND_HEDGE_S = 2.0
 READ_TIMEOUT_S = 15.0
 
 
-def hedge_of(cluster: Cluster) -> float:
+def hedge_delay_s(cluster: Cluster) -> float:
     """Return the seconds that a read waits before also trying another replica."""
     return BACKGROUND_HEDGE_S if cluster.background else HEDGE_S
 
@@ -37,13 +37,13 @@ class HedgedRead:
     ) -> None:
         self._candidates = candidates
         self._head = head
-        self._slowness = health
+        self._health = health
         self._hedge_s = hedge_s
         self._loop = asyncio.get_running_loop()
         # None means that no replica is valid. A stored exception would keep its frames and their
         # data in memory.
         self._future: asyncio.Future[Frame | None] = self._loop.create_future()
-        self._open = 0
+        self._in_flight = 0
         self._corrupt = False
         self._calls: list[tuple[Target, int]] = []
         self._timer: asyncio.TimerHandle | None = None
@@ -55,14 +55,14 @@ class HedgedRead:
         try:
             frame = await self._future
             if frame is None:
-                raise no_copy(is_corrupt=self._corrupt)
+                raise no_copy_error(is_corrupt=self._corrupt)
             return frame
         finally:
             timeout.cancel()
             if self._timer is not None:
                 self._timer.cancel()
             for target, number in self._calls:
-                target.bulk.forget(number)
+                target.bulk.abandon(number)
 
     def _try_next(self) -> None:
         if self._future.done():
@@ -71,10 +71,10 @@ class HedgedRead:
             self._timer.cancel()
         target = next(self._candidates, None)
         if target is None:
-            if not self._open:
+            if not self._in_flight:
                 self._expire()
             return
-        self._open += 1
+        self._in_flight += 1
         self._timer = self._loop.call_later(self._hedge_s, self._on_slow, target)
 
         def reply(frame: Frame) -> None:
@@ -85,12 +85,12 @@ class HedgedRead:
 
     def _on_slow(self, target: Target) -> None:
         """Mark the device as slow and try the next replica concurrently."""
-        self._slowness.mark_slow(target.device, self._loop.time())
+        self._health.mark_slow(target.device, self._loop.time())
         self._try_next()
 
     def _on_reply(self, target: Target, frame: Frame) -> None:
-        self._open -= 1
-        self._slowness.mark_responsive(target.device)
+        self._in_flight -= 1
+        self._health.mark_responsive(target.device)
         if self._future.done():
             return
         if frame.status == wire.OK and self._verifies(frame):
@@ -113,7 +113,7 @@ class HedgedRead:
             self._future.set_result(None)
 
 
-def no_copy(*, is_corrupt: bool) -> Exception:
+def no_copy_error(*, is_corrupt: bool) -> Exception:
     """Return the error for unreadable data.
 
     `is_corrupt` means that a replica was found but failed verification.

@@ -70,6 +70,6 @@ def layouts_of(policy: Policy) -> tuple[Layout, ...]:
     return layout_for(policy, whole=False), layout_for(policy, whole=True)
 
 
-def layout_with(policy: Policy, piece: int) -> Layout:
+def layout_of_piece(policy: Policy, piece: int) -> Layout:
     """Return the layout that uses the given piece number."""
     return layout_for(policy, whole=piece == FULL_COPY)

@@ -99,7 +99,7 @@ class LocalPieces:
             _put_bounded(self._read_once, key, None)
             return
         del self._read_once[key]
-        target = next((candidate for candidate in targets if candidate.link.near), None)
+        target = next((candidate for candidate in targets if candidate.link.is_local), None)
         if target is None:
             return
 

@@ -20,7 +20,7 @@ class Majority(NamedTuple):
     total: int
     sets: tuple[tuple[int, ...], ...]
 
-    def of(self, positions: Collection[int]) -> bool:
+    def is_met_by(self, positions: Collection[int]) -> bool:
         """Return True if `positions` include a majority of every set."""
         if len(self.sets) == 1:
             return len(positions) * 2 > self.total
@@ -38,13 +38,13 @@ class Majority(NamedTuple):
                 if frame.status == wire.OK:
                     count += 1
             return count * 2 > self.total
-        return self.of([p for p, frame in replies.items() if frame.status == wire.OK])
+        return self.is_met_by([p for p, frame in replies.items() if frame.status == wire.OK])
 
-    def shared(self, position: int) -> bool:
+    def in_all_sets(self, position: int) -> bool:
         """Return True if the replica belongs to every set."""
         return all(position in members for members in self.sets)
 
 
-def plain(count: int) -> Majority:
+def simple_majority(count: int) -> Majority:
     """Return the quorum rule for a single set of `count` replicas."""
     return Majority(count, (tuple(range(count)),))

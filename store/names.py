@@ -26,7 +26,7 @@ from store.record import (
 )
 from store.register_types import NewRecord
 
-PACKED_EXTENTS = 20_000
+COMPRESS_ABOVE_EXTENTS = 20_000
 PART_CHECK_S = 86_400  # Delay before checking whether a part's owner still exists.
 # Size limit for a container's listing entry to include all its attributes.
 LISTED_BYTES_MAX = 4096
@@ -64,7 +64,7 @@ def encode_object(record: ObjectRecord) -> bytes:
 
     A very long manifest is compressed, so that 5 TiB objects can be composed from small ones.
     """
-    if len(record.manifest) > PACKED_EXTENTS:
+    if len(record.manifest) > COMPRESS_ABOVE_EXTENTS:
         packed = zlib.compress(encode(record.manifest), 1)
         record = msgspec.structs.replace(record, manifest=(), packed=packed)
     raw = encode(record)
@@ -144,14 +144,14 @@ def blobs_of(meta: bytes | memoryview) -> Iterator[Extent]:
         Corrupt: The record cannot be decoded (BadRecord).
     """
     try:
-        record = decode_object(envelope.unseal(meta).record)
-        versions = [record, *older_of(record)]
+        record = decode_object(envelope.decode_envelope(meta).record)
+        versions = [record, *older_versions(record)]
     except msgspec.MsgspecError as error:
         raise Corrupt("BadRecord", f"cannot decode a record: {error}") from None
     return itertools.chain.from_iterable(version.blobs() for version in versions)
 
 
-def older_of(record: ObjectRecord) -> tuple[ObjectRecord, ...]:
+def older_versions(record: ObjectRecord) -> tuple[ObjectRecord, ...]:
     """Return the older versions of a record, newest first."""
     if record.versions is None or not record.versions.older:
         return ()

@@ -29,7 +29,7 @@ KEYS = (MODE, UNTIL, HOLD)
 BUCKET = "s3:object-lock"
 ON, OFF = "ON", "OFF"
 # Attributes set by `proxy.large_objects`.
-ELSEWHERE = frozenset({"swift:slo", "swift:dlo", "swift:symlink"})
+INDIRECT_KEYS = frozenset({"swift:slo", "swift:dlo", "swift:symlink"})
 
 MILLISECOND_US = 1_000
 SECOND_US = 1_000_000
@@ -116,11 +116,11 @@ def check_self_contained(
     Raises:
         Refused: The object's data is stored elsewhere (BytesElsewhere).
     """
-    if ELSEWHERE.isdisjoint(new):
+    if INDIRECT_KEYS.isdisjoint(new):
         return
     gained = {key for key, text in new.items() if text not in {OFF, old.get(key)}}
     is_locking = BUCKET in bucket or bool(lock_attributes(new))
-    if (is_locking and not gained.isdisjoint(ELSEWHERE)) or not gained.isdisjoint(KEYS):
+    if (is_locking and not gained.isdisjoint(INDIRECT_KEYS)) or not gained.isdisjoint(KEYS):
         raise Refused(
             "BytesElsewhere",
             "Segmented objects and symlinks cannot be locked: upload the object in one "

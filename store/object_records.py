@@ -17,23 +17,23 @@ from ring.policy import Policy
 from store import envelope, names, object_lock, versions
 from store.blobs import Blobs
 from store.cluster import Cluster
-from store.concurrent import each
-from store.containers import Containers, Handle
+from store.concurrent import map_concurrently
+from store.containers import ContainerHandle, Containers
 from store.contract import (
     Check,
     Deleted,
 )
 from store.decision import (
-    Decision,
-    Expiry,
-    InlineBody,
-    LongVersion,
+    BlobNeeded,
+    ExpireMutation,
     OverflowNeeded,
-    Pruning,
-    Removal,
-    Succession,
+    PruneMutation,
+    PutMutation,
+    RemoveVersionsMutation,
     TimeNeeded,
+    VersionedMutation,
     VersioningNeeded,
+    VersionTooLong,
     existing_object,
     is_deleted_or_expired,
     live_versions,
@@ -41,7 +41,7 @@ from store.decision import (
     source_changed,
     stored_record,
 )
-from store.deletion_clock import CertainTime
+from store.deletion_clock import DeletionClock
 from store.reaper import Reaper
 from store.record import (
     OBJECTS,
@@ -50,12 +50,15 @@ from store.record import (
     ObjectRecord,
     StoredObject,
 )
-from store.register_types import Mutated, NewRecord, Register, Stored
+from store.register_types import MutationResult, NewRecord, Register, StoredRecord
 from store.registers import Registers
 
 log = logging.getLogger("ringstack.store")
 
-PRESERVING_MUTATIONS = (Removal, Pruning)  # Mutations that may leave the newest version unchanged.
+PRESERVING_MUTATIONS = (
+    RemoveVersionsMutation,
+    PruneMutation,
+)  # Mutations that may leave the newest version unchanged.
 SHARE_CONCURRENCY = 16  # Records marked concurrently as sharing their blobs.
 
 
@@ -78,7 +81,7 @@ class ObjectRecords:
         self._containers = containers
         self._blobs = blobs
         self._reaper = reaper
-        self.time = CertainTime(cluster.env, registers)
+        self.deletion_clock = DeletionClock(cluster.env, registers)
         self._cluster = cluster
         self._long_version_bytes = long_version_bytes
         self._broken = broken
@@ -90,7 +93,7 @@ class ObjectRecords:
     ) -> StoredObject:
         names.check_names(where.account, where.container, where.name)
 
-        async def use(handle: Handle) -> StoredObject:
+        async def use(handle: ContainerHandle) -> StoredObject:
             stored = await self._registers.read(register_of(handle, where))
             if version_id is None:
                 return self._current_version(where, stored)
@@ -98,7 +101,7 @@ class ObjectRecords:
 
         missed = ""
         while True:
-            stored_object = await self._containers.at_stage(where.account, where.container, use)
+            stored_object = await self._containers.with_handle(where.account, where.container, use)
             name = stored_object.record.overflow
             if not name:
                 return stored_object
@@ -111,7 +114,7 @@ class ObjectRecords:
                 record=versions.merge_overflow(stored_object.record, overflow.record)
             )
 
-    def _current_version(self, where: ObjectName, stored: Stored) -> StoredObject:
+    def _current_version(self, where: ObjectName, stored: StoredRecord) -> StoredObject:
         record = stored_record(stored)
         if record is None or is_deleted_or_expired(record, self._env.wall_us()):
             if record is not None and record.is_marker:
@@ -120,7 +123,7 @@ class ObjectRecords:
         return StoredObject(where, record, stored.inline, stored.ballot)
 
     def _object_version(
-        self, where: ObjectName, stored: Stored, version_id: bytes, versioning: str
+        self, where: ObjectName, stored: StoredRecord, version_id: bytes, versioning: str
     ) -> StoredObject:
         newest = stored_record(stored)
         for version in live_versions(newest, self._env.wall_us(), versioning):
@@ -136,21 +139,21 @@ class ObjectRecords:
     async def mutate(
         self,
         where: ObjectName,
-        decide: Callable[[Stored], NewRecord | None],
+        decide: Callable[[StoredRecord], NewRecord | None],
         *,
         needs_inline: bool = False,
         series: str = "",
         request_id: bytes = b"",
-    ) -> Mutated:
+    ) -> MutationResult:
         """Run one register mutation at the container's current stage."""
 
-        async def use(handle: Handle) -> Mutated:
+        async def use(handle: ContainerHandle) -> MutationResult:
             versioning = versioning_of(handle, where)
-            if isinstance(decide, Succession):
+            if isinstance(decide, VersionedMutation):
                 decide.set_container(versioning, handle.record.attributes, self._long_version_bytes)
                 decide.location = where.account, where.container
                 if object_lock.BUCKET in handle.record.attributes:
-                    decide.retention_start_us = await self.time.least_us()
+                    decide.retention_start_us = await self.deletion_clock.lower_bound_us()
             return await self._registers.mutate(
                 register_of(handle, where),
                 decide,
@@ -161,10 +164,10 @@ class ObjectRecords:
                 request_id=request_id,
             )
 
-        return await self._containers.at_stage(where.account, where.container, use)
+        return await self._containers.with_handle(where.account, where.container, use)
 
     async def commit(
-        self, where: ObjectName, mutation: Decision, *, series: str = "", request_id: bytes = b""
+        self, where: ObjectName, mutation: PutMutation, *, series: str = "", request_id: bytes = b""
     ) -> StoredObject:
         """Commit the record as the current version of `where` in one register mutation."""
         outcome = await self.supersede(where, mutation, series=series, request_id=request_id)
@@ -173,20 +176,20 @@ class ObjectRecords:
         return self.finish_commit(where, mutation, outcome)
 
     def finish_commit(
-        self, where: ObjectName, mutation: Decision, outcome: Mutated
+        self, where: ObjectName, mutation: PutMutation, outcome: MutationResult
     ) -> StoredObject:
         """Queue the replaced version's blobs for deletion, and return the new object."""
-        self._reaper.replaced(outcome, mutation.new_record)
+        self._reaper.retire_replaced(outcome, mutation.new_record)
         return StoredObject(where, mutation.new_record, mutation.body.inline, outcome.ballot)
 
     async def supersede(
         self,
         where: ObjectName,
-        decide: Succession,
+        decide: VersionedMutation,
         *,
         series: str = "",
         request_id: bytes = b"",
-    ) -> Mutated:
+    ) -> MutationResult:
         """Run a mutation that may keep the current record as an older version.
 
         An older version cannot be inline, so its body is first written to blobs.
@@ -195,14 +198,14 @@ class ObjectRecords:
         while True:
             try:
                 outcome = await self.mutate(where, decide, series=series, request_id=request_id)
-            except InlineBody as old:
+            except BlobNeeded as old:
                 handle = await self._containers.cached(where.account, where.container)
                 policy = self._cluster.policies[handle.record.policy]
                 written = await self._blobs.write(policy, handle.range_id(where.space), old.inline)
-                decide.moved[old.inline] = written
+                decide.inline_blobs[old.inline] = written
             except TimeNeeded:
-                decide.certain_us = await self.lock_time_us()
-            except LongVersion as long:
+                decide.confirmed_us = await self.lock_time_us()
+            except VersionTooLong as long:
                 await self._write_overflow(where, decide, long.record)
             except OverflowNeeded as aside:
                 try:
@@ -223,10 +226,10 @@ class ObjectRecords:
         """Return the time used to check retention expiry, or raise Unavailable."""
         if "locks-by-own-clock" in self._broken:
             return self._env.wall_us()
-        return await self.time.now_us()
+        return await self.deletion_clock.now_us()
 
     async def _write_overflow(
-        self, where: ObjectName, decide: Succession, record: ObjectRecord
+        self, where: ObjectName, decide: VersionedMutation, record: ObjectRecord
     ) -> None:
         """Store the long fields of a version in a separate overflow record.
 
@@ -243,24 +246,29 @@ class ObjectRecords:
         await self.mutate(overflow_name_of(where, name), lambda _: entry)
         decide.overflow_names[names.encode_object(record)] = name
 
-    async def _load_overflow(self, where: ObjectName, decide: Succession, name: str) -> None:
+    async def _load_overflow(self, where: ObjectName, decide: VersionedMutation, name: str) -> None:
         """Load the overflow record of a version that is about to become the newest.
 
         Both records then reference its blobs, so they are marked as shared.
         """
         overflow = await self.get_object(overflow_name_of(where, name))
         await self.share([overflow])
-        decide.fetched[name] = overflow.record, await self._blobs.touch(overflow.record.manifest)
+        decide.fetched_overflows[name] = (
+            overflow.record,
+            await self._blobs.touch(overflow.record.manifest),
+        )
 
     async def _try_clean_up(
-        self, where: ObjectName, decide: Succession, outcome: Mutated | None
+        self, where: ObjectName, decide: VersionedMutation, outcome: MutationResult | None
     ) -> None:
         """Release blobs and overflow records that a mutation has made unnecessary.
 
         Failures are left to the cleanup of orphaned records and to the sweep.
         """
         if not (
-            decide.moved or decide.overflow_names or (outcome is not None and decide.versioning)
+            decide.inline_blobs
+            or decide.overflow_names
+            or (outcome is not None and decide.versioning)
         ):
             return
         try:
@@ -271,7 +279,7 @@ class ObjectRecords:
             )
 
     async def _clean_up(
-        self, where: ObjectName, decide: Succession, outcome: Mutated | None
+        self, where: ObjectName, decide: VersionedMutation, outcome: MutationResult | None
     ) -> None:
         new_record = decide.new_record if outcome is not None else None
         remaining = versions.history(new_record)
@@ -285,7 +293,7 @@ class ObjectRecords:
                     await self.own_blobs(await self.get_object(overflow_name))
             else:
                 await self.mutate(overflow_name, lambda _: NewRecord(envelope.NIL))
-        self._drop_moved(decide, remaining)
+        self._drop_unused_inline_blobs(decide, remaining)
         if outcome is None or outcome.new is None or not outcome.before.exists:
             return
         old = names.decode_object(outcome.before.record)
@@ -293,18 +301,24 @@ class ObjectRecords:
             deletion = await self.mutate(
                 overflow_name_of(where, name), lambda _: NewRecord(envelope.NIL)
             )
-            self._reaper.replaced(deletion)
+            self._reaper.retire_replaced(deletion)
 
-    def _drop_moved(self, decide: Succession, live_versions: Iterable[ObjectRecord]) -> None:
+    def _drop_unused_inline_blobs(
+        self, decide: VersionedMutation, live_versions: Iterable[ObjectRecord]
+    ) -> None:
         """Drop the blobs written for versions that have since changed or been deleted."""
         referenced = {extent.blob for version in live_versions for extent in version.manifest}
-        extents = [written.extent for written in decide.moved.values()]
+        extents = [written.extent for written in decide.inline_blobs.values()]
         self._blobs.drop(
             [(extent.blob, extent.policy) for extent in extents if extent.blob not in referenced]
         )
 
     def send_next(
-        self, where: ObjectName, mutation: Decision, series: str, stored: Callable[[], None] | None
+        self,
+        where: ObjectName,
+        mutation: PutMutation,
+        series: str,
+        stored: Callable[[], None] | None,
     ) -> Coroutine[Any, Any, StoredObject] | None:
         """Start writing the next small object of a series.
 
@@ -326,15 +340,15 @@ class ObjectRecords:
     async def check_early(self, where: ObjectName, check: Check) -> None:
         """Run `check` before the body is read. The authoritative check runs at the commit."""
 
-        async def use(handle: Handle) -> Stored:
+        async def use(handle: ContainerHandle) -> StoredRecord:
             return await self._registers.read(register_of(handle, where), inline=False)
 
-        stored = await self._containers.at_stage(where.account, where.container, use)
+        stored = await self._containers.with_handle(where.account, where.container, use)
         check(existing_object(stored, self._env))
 
     async def expire(
         self, register: Register, now_us: int, policy: Policy
-    ) -> tuple[Mutated, ObjectRecord | None]:
+    ) -> tuple[MutationResult, ObjectRecord | None]:
         """Delete an expired object; return the outcome and the delete marker, if any.
 
         An inline body that is kept as an older version is written to blobs in `policy`.
@@ -343,14 +357,14 @@ class ObjectRecords:
             PreconditionFailed: The object has not expired (NotExpired).
             Stale: The range was fenced at a later stage.
         """
-        decide = Expiry(self._env, now_us, register.stage)
+        decide = ExpireMutation(self._env, now_us, register.stage)
         while True:
             try:
                 outcome = await self._registers.mutate(register, decide, needs_inline=True)
             # If the blob turns out to be unneeded, the sweep removes it.
-            except InlineBody as old:
+            except BlobNeeded as old:
                 written = await self._blobs.write(policy, register.range_id, old.inline)
-                decide.moved[old.inline] = written
+                decide.inline_blobs[old.inline] = written
                 continue
             except VersioningNeeded as needed:
                 decide.container_versioning = await self._versioning_at(needed, register.stage)
@@ -382,11 +396,13 @@ class ObjectRecords:
         """
 
         async def mark_shared(source: StoredObject) -> None:
-            def decide(current: Stored) -> NewRecord | None:
+            def decide(current: StoredRecord) -> NewRecord | None:
                 newest, version = _version_with_same_manifest(current, source.record)
                 if version is None:
                     raise source_changed()
-                return None if version.shared else _with_flags(current, newest, version, shared=True)
+                return (
+                    None if version.shared else _with_flags(current, newest, version, shared=True)
+                )
 
             aside = source.record.overflow
             await self.mutate(
@@ -400,11 +416,11 @@ class ObjectRecords:
         }
         if "names-untold" in self._broken:
             return
-        await each(unshared.values(), mark_shared, at_once=SHARE_CONCURRENCY)
+        await map_concurrently(unshared.values(), mark_shared, at_once=SHARE_CONCURRENCY)
 
     async def own_blobs(self, stored_object: StoredObject) -> None:
 
-        def decide(current: Stored) -> NewRecord | None:
+        def decide(current: StoredRecord) -> NewRecord | None:
             newest, version = _version_with_same_manifest(current, stored_object.record)
             if version is None or not version.borrowed:
                 return None
@@ -414,7 +430,7 @@ class ObjectRecords:
             await self.mutate(stored_object.where, decide)
 
 
-def register_of(handle: Handle, where: ObjectName) -> Register:
+def register_of(handle: ContainerHandle, where: ObjectName) -> Register:
     """Return the register that stores an object's record."""
     return Register(handle.range_id(where.space), where.name.encode(), handle.record.stage)
 
@@ -435,13 +451,13 @@ def overflow_name_of(where: ObjectName, name: str) -> ObjectName:
     return where._replace(name=name, space=VERSIONS)
 
 
-def versioning_of(handle: Handle, where: ObjectName) -> str:
+def versioning_of(handle: ContainerHandle, where: ObjectName) -> str:
     """Return the versioning state for `where`. Only the OBJECTS space has versions."""
     return handle.record.attributes.get(versions.ATTRIBUTE, "") if where.space == OBJECTS else ""
 
 
 def _version_with_same_manifest(
-    current: Stored, record: ObjectRecord
+    current: StoredRecord, record: ObjectRecord
 ) -> tuple[ObjectRecord | None, ObjectRecord | None]:
     """Return the full record and its newest version with the manifest of `record`."""
     newest = stored_record(current)
@@ -452,11 +468,11 @@ def _version_with_same_manifest(
 
 
 def _with_flags(
-    current: Stored, newest: ObjectRecord | None, version: ObjectRecord, **change: bool
+    current: StoredRecord, newest: ObjectRecord | None, version: ObjectRecord, **change: bool
 ) -> NewRecord:
     """Return the register entry with `change` applied to one version."""
     assert newest is not None
-    new = versions.changed(
+    new = versions.update_version(
         newest,
         lambda candidate: versions.without_history(candidate) == version,
         lambda candidate: msgspec.structs.replace(candidate, **change),

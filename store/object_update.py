@@ -30,7 +30,7 @@ from store.record import (
     ObjectRecord,
     StoredObject,
 )
-from store.register_types import NewRecord, Stored
+from store.register_types import NewRecord, StoredRecord
 
 
 async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_object`
@@ -88,7 +88,7 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
         result.append((new, b""))
         return new if rest is None else versions.restrip_overflow(new, rest)
 
-    def decide(current: Stored) -> NewRecord:
+    def decide(current: StoredRecord) -> NewRecord:
         newest = stored_record(current)
         if version_id is None:
             if newest is None or is_deleted_or_expired(newest, env.wall_us()):
@@ -97,7 +97,7 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
         else:
             record = None
             if newest is not None:
-                record = versions.changed(
+                record = versions.update_version(
                     newest, lambda version: version.version_id == version_id, changed
                 )
         if record is None:

@@ -10,10 +10,10 @@ from store.body import StoredBody
 from store.contract import AttributeChange, Check
 from store.decision import live_versions, source_changed, stored_record
 from store.record import Extent, ObjectRecord
-from store.register_types import NewRecord, Stored
+from store.register_types import NewRecord, StoredRecord
 
 
-class Move:
+class PolicyTransition:
     """The `Decide` callback that points a version at a new body.
 
     It applies to the version that still references `manifest`. If `body` is None, only the
@@ -36,7 +36,7 @@ class Move:
         self._change = change
         self._check = check
 
-    def __call__(self, current: Stored) -> NewRecord:
+    def __call__(self, current: StoredRecord) -> NewRecord:
         """Return the updated record.
 
         Exceptions from `check` propagate.
@@ -48,12 +48,12 @@ class Move:
         if not any(map(self._is_target, live_versions(newest, self._env.wall_us()))):
             raise source_changed()
         assert newest is not None
-        new = versions.changed(newest, self._is_target, self._moved)
+        new = versions.update_version(newest, self._is_target, self._transitioned)
         assert new is not None
         stamp = {} if self._body is None else {"stamp": self._body.stamp}
         return names.object_entry(new, current.inline, **stamp)
 
-    def replaced_versions(self, before: Stored) -> list[ObjectRecord]:
+    def replaced_versions(self, before: StoredRecord) -> list[ObjectRecord]:
         """Return the version in `before` whose blobs are now unreferenced, if any."""
         if self._body is None:
             return []
@@ -67,7 +67,7 @@ class Move:
         is_same = version.version_id == self._version_id and version.manifest == self._manifest
         return is_same and not version.is_marker
 
-    def _moved(self, old: ObjectRecord) -> ObjectRecord:
+    def _transitioned(self, old: ObjectRecord) -> ObjectRecord:
         if self._check is not None:
             self._check(old)
         attributes = names.merge_attributes(old.attributes, self._change)

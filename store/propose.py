@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from core.ballot import ZERO, is_had_by_all, is_reached, stage_of
+from core.ballot import ZERO, is_on_all_replicas, is_reached, stage_of
 from core.errors import Moved
 from core.rpc.frame import Frame
 from objectd import wire
@@ -57,7 +57,7 @@ class Fenced(NamedTuple):
     stage: int
 
 
-def fenced(replies: Mapping[int, Frame]) -> Fenced | None:
+def find_fence(replies: Mapping[int, Frame]) -> Fenced | None:
     """Return the latest container stage that rejected the round, or None."""
     stage = -1
     for frame in replies.values():
@@ -66,18 +66,18 @@ def fenced(replies: Mapping[int, Frame]) -> Fenced | None:
     return Fenced(stage) if stage >= 0 else None
 
 
-def check_placed(replies: Mapping[int, Frame]) -> None:
+def raise_if_moved(replies: Mapping[int, Frame]) -> None:
     """Raise Moved if a replica has a newer ring in which the range has moved."""
-    if misplaced(replies):
+    if has_moved(replies):
         raise Moved(max(frame.epoch for frame in replies.values() if frame.status == wire.OLD_RING))
 
 
-def misplaced(replies: Mapping[int, Frame]) -> bool:
+def has_moved(replies: Mapping[int, Frame]) -> bool:
     """Return True if a replica has a newer ring in which the range has moved."""
     return any(frame.status == wire.OLD_RING for frame in replies.values())
 
 
-def blocked(replies: Mapping[int, Frame], count: int) -> Blocked:
+def summarize_failure(replies: Mapping[int, Frame], count: int) -> Blocked:
     """Summarise why a round had no majority."""
     above = ZERO
     lost = count - len(replies)
@@ -102,12 +102,12 @@ def evaluate_replies(
     Raises:
         Moved: The range has moved in a newer ring.
     """
-    check_placed(replies)
-    stale = fenced(replies)
+    raise_if_moved(replies)
+    stale = find_fence(replies)
     if stale is not None:
         return stale
     if not majority.granted(replies):
-        return blocked(replies, majority.total)
+        return summarize_failure(replies, majority.total)
     best: wire.ReplicaState | None = None
     body: bytes | memoryview = b""
     complete = False
@@ -123,13 +123,13 @@ def evaluate_replies(
         if state.ballot == best.ballot:
             holders.append(position)
             generation = max(generation, state.generation)
-            if not complete and _carries(frame, state, wants.get(position, wire.WANT_BALLOT)):
+            if not complete and _is_complete(frame, state, wants.get(position, wire.WANT_BALLOT)):
                 body, complete = frame.body, True
     assert best is not None
-    return QuorumValue(best, body, majority.of(holders), complete, floor, generation)
+    return QuorumValue(best, body, majority.is_met_by(holders), complete, floor, generation)
 
 
-def older_copies(replies: Mapping[int, Frame]) -> tuple[list[int], bytes]:
+def rolled_back_replicas(replies: Mapping[int, Frame]) -> tuple[list[int], bytes]:
     """Return the replicas that lack a range floor that all once had, and that floor.
 
     Such a replica was restored from an older copy. The others may since have reclaimed the records
@@ -140,13 +140,13 @@ def older_copies(replies: Mapping[int, Frame]) -> tuple[list[int], bytes]:
         for position, frame in replies.items()
         if frame.status == wire.OK
     }
-    common_floor = max(filter(is_had_by_all, floors.values()), default=ZERO)
+    common_floor = max(filter(is_on_all_replicas, floors.values()), default=ZERO)
     return [
         position for position, floor in floors.items() if not is_reached(common_floor, floor)
     ], common_floor
 
 
-def _carries(frame: Frame, state: wire.ReplicaState, want: int) -> bool:
+def _is_complete(frame: Frame, state: wire.ReplicaState, want: int) -> bool:
     """Return True if the response has all requested data and passes verification."""
     if state.ballot == ZERO:
         return True
@@ -170,7 +170,7 @@ class ReadEvaluator:
 
     def is_decided(self, replies: Mapping[int, Frame]) -> bool:
         """Return True once a majority holds the highest record and its body is here."""
-        if not self._majority.granted(replies) or misplaced(replies):
+        if not self._majority.granted(replies) or has_moved(replies):
             return False
         result = self.evaluate(replies)
         return isinstance(result, QuorumValue) and result.confirmed and result.complete

@@ -18,12 +18,12 @@ import xxhash
 from core.errors import Full, NotFound, RingstackError
 from core.limits import LISTING_LIMIT_MAX
 from store import envelope, names, versions
-from store.concurrent import each
-from store.containers import Containers, Handle
+from store.concurrent import map_concurrently
+from store.containers import ContainerHandle, Containers
 from store.ranges import Ranges
 from store.reaper import Reaper
 from store.record import PARTS, UPLOADS, VERSIONS, ListQuery, ObjectName, ObjectRecord, Summary
-from store.register_types import NewRecord, Register, Stored, same
+from store.register_types import NewRecord, Register, StoredRecord, unchanged_record
 from store.registers import Registers
 
 log = logging.getLogger("ringstack.store")
@@ -46,7 +46,7 @@ class Purge:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def record_intent(
-        self, account: str, container: str, handle: Handle, now_us: int
+        self, account: str, container: str, handle: ContainerHandle, now_us: int
     ) -> bool:
         """Write the purge record for a fenced container that is about to be deleted.
 
@@ -67,23 +67,29 @@ class Purge:
             "stage": str(record.stage),
         }
         expires_s = now_us // 1_000_000 + RESUME_AFTER_S
-        purge_record = names.object_entry(ObjectRecord(now_us, 0, "", "", attributes, (), 0, expires_s), b"")
+        purge_record = names.object_entry(
+            ObjectRecord(now_us, 0, "", "", attributes, (), 0, expires_s), b""
+        )
         try:
-            await self._registers.mutate(_purge_register(record.incarnation), lambda _: purge_record)
+            await self._registers.mutate(
+                _purge_register(record.incarnation), lambda _: purge_record
+            )
         except Full:  # A deletion frees space, so it proceeds without the purge record.
             log.info("devices are full; deleting a container without a purge record")
         return True
 
-    def begin(self, handle: Handle) -> None:
+    def begin(self, handle: ContainerHandle) -> None:
         """Start purging a deleted container in the background."""
         stage = handle.record.stage
-        task = asyncio.get_running_loop().create_task(self._try(handle.record.incarnation, stage))
+        task = asyncio.get_running_loop().create_task(
+            self._try_purge(handle.record.incarnation, stage)
+        )
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _try(self, incarnation: bytes, stage: int) -> None:
+    async def _try_purge(self, incarnation: bytes, stage: int) -> None:
         try:
-            await self._finish(incarnation, stage)
+            await self._purge_container(incarnation, stage)
         except RingstackError as error:
             log.info("purge of a deleted container failed and will be retried: %s", error.message)
 
@@ -106,7 +112,7 @@ class Purge:
                 lambda now: NewRecord(envelope.NIL) if now.ballot == stored.ballot else None,
             )
         else:
-            await self._finish(incarnation, int(attributes["stage"]))
+            await self._purge_container(incarnation, int(attributes["stage"]))
 
     async def check_part(self, part: Register, now_us: int) -> bool:
         """Remove an orphaned part, or schedule its next check.
@@ -122,8 +128,12 @@ class Purge:
             return True
         next_check_s = now_us // 1_000_000 + names.PART_CHECK_S
 
-        def put_off(current: Stored) -> NewRecord | None:
-            return same(current)._replace(expires_s=next_check_s) if current.exists else None
+        def put_off(current: StoredRecord) -> NewRecord | None:
+            return (
+                unchanged_record(current)._replace(expires_s=next_check_s)
+                if current.exists
+                else None
+            )
 
         await self._registers.mutate(part, put_off, needs_inline=True)
         return True
@@ -135,7 +145,7 @@ class Purge:
         references it.
         """
 
-        async def use(handle: Handle) -> bool:
+        async def use(handle: ContainerHandle) -> bool:
             range_id, stage = handle.range_id(owner.space), handle.record.stage
             if part.range_id not in {handle.range_id(PARTS), handle.range_id(VERSIONS)}:
                 return False  # The name now belongs to another container.
@@ -147,23 +157,23 @@ class Purge:
             return part.name.decode() in {version.overflow for version in versions.history(record)}
 
         try:
-            return await self._containers.at_stage(owner.account, owner.container, use)
+            return await self._containers.with_handle(owner.account, owner.container, use)
         except NotFound:
             return False
 
-    async def _finish(self, incarnation: bytes, stage: int) -> None:
+    async def _purge_container(self, incarnation: bytes, stage: int) -> None:
         for space in (PARTS, VERSIONS, UPLOADS):
-            await self._empty(names.container_range(incarnation, space), stage)
+            await self._empty_range(names.container_range(incarnation, space), stage)
         await self._remove(_purge_register(incarnation))
 
-    async def _empty(self, range_id: bytes, stage: int) -> None:
+    async def _empty_range(self, range_id: bytes, stage: int) -> None:
         async def remove(name: str) -> None:
             await self._remove(Register(range_id, name.encode(), stage))
 
         query = ListQuery(limit=LISTING_LIMIT_MAX)
         while True:
             page = await self._ranges.page(range_id, stage, query, Summary)
-            await each([row.name for row in page.rows], remove, at_once=CONCURRENCY)
+            await map_concurrently([row.name for row in page.rows], remove, at_once=CONCURRENCY)
             if not page.truncated:
                 return
 
@@ -171,7 +181,7 @@ class Purge:
         outcome = await self._registers.mutate(
             register, lambda current: NewRecord(envelope.NIL) if current.exists else None
         )
-        self._reaper.replaced(outcome)
+        self._reaper.retire_replaced(outcome)
 
 
 def _purge_register(incarnation: bytes) -> Register:

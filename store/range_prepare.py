@@ -42,7 +42,7 @@ class Series:
         self.prepared: QuorumValue | None = None  # None while the prepare is pending.
         self.used: set[bytes] = set()
 
-    def granted(self, ballot: bytes, value: QuorumValue, *, stage: int, config: int) -> None:
+    def on_granted(self, ballot: bytes, value: QuorumValue, *, stage: int, config: int) -> None:
         """Record that a majority of this config's replicas has promised `ballot`."""
         self.ballot, self.prepared, self.stage, self.config = ballot, value, stage, config
 
@@ -63,6 +63,6 @@ class Series:
         return True
 
 
-def after(prefix: bytes) -> bytes:
+def prefix_end(prefix: bytes) -> bytes:
     """Return the first name after all names with `prefix`. The prefix must not end in byte 255."""
     return prefix[:-1] + bytes((prefix[-1] + 1,))

@@ -27,7 +27,7 @@ from store.majority import Majority
 from store.record import ListQuery
 from store.register_types import Register
 from store.registers import Registers
-from store.round import HEDGE_S, Replies, Round, call_each, preferred
+from store.round import HEDGE_S, Replies, Round, call_each, preferred_replicas
 
 LIST_TIMEOUT_S = 10.0
 STATS_TIMEOUT_S = 1.0
@@ -53,7 +53,7 @@ class Totals(NamedTuple):
     size_bytes: int
 
 
-class Sized(msgspec.Struct, array_like=True, frozen=True):
+class SizeFields(msgspec.Struct, array_like=True, frozen=True):
     """Positional view of any summary type, used to read its size fields.
 
     Every summary starts with a time, and object summaries add the size. The other fields are those
@@ -77,7 +77,7 @@ class ListedRow(NamedTuple, Generic[S]):
     summary: S | None
 
 
-class Listed(NamedTuple, Generic[S]):
+class ListedPage(NamedTuple, Generic[S]):
     """The rows of a page, and whether more follow.
 
     Listings share instances, so callers must not modify them. `memo` caches the rendered forms of
@@ -97,7 +97,7 @@ class Ranges:
         self._cluster = cluster
         self._registers = registers
         self._rotation = 0
-        self._pages: dict[bytes, Listed[Any]] = {}
+        self._pages: dict[bytes, ListedPage[Any]] = {}
 
     # -- Listing ----------------------------------------------------------------------------------
 
@@ -109,7 +109,7 @@ class Ranges:
         summary: type[S],
         *,
         hidden: bool = False,
-    ) -> Listed[S]:
+    ) -> ListedPage[S]:
         """Return one page of rows with summaries of the given type.
 
         `hidden` also includes deleted objects that still have versions.
@@ -119,7 +119,7 @@ class Ranges:
             Unavailable: No majority responds.
         """
         if query.limit <= 0:
-            return Listed([], truncated=False)
+            return ListedPage([], truncated=False)
         call = wire.ListCall(
             range_id,
             stage,
@@ -134,29 +134,29 @@ class Ranges:
         )
         for _ in range(MOVED_TRIES):
             try:
-                return await self._page(self._placed(call), summary)
+                return await self._page(self._with_config(call), summary)
             except Moved as moved:
-                await self._cluster.learn(moved.epoch)
+                await self._cluster.wait_for_epoch(moved.epoch)
         raise Unavailable("Moving", "the range moved repeatedly during the request; try again")
 
-    def _placed(self, call: wire.ListCall) -> wire.ListCall:
+    def _with_config(self, call: wire.ListCall) -> wire.ListCall:
         """Return the call with the config of the range's current replicas."""
         config = self._cluster.index_replicas(call.range_id).config
         return msgspec.structs.replace(call, config=config)
 
-    async def _page(self, call: wire.ListCall, summary: type[S]) -> Listed[S]:
+    async def _page(self, call: wire.ListCall, summary: type[S]) -> ListedPage[S]:
         key = wire.encode(call)
         cached = self._pages.get(key)
         agreed = await self._agreed_page(call, summary, b"" if cached is None else cached.digest)
         if agreed is None:
             return await _Merge(self, call, summary).run()
         if cached is not None and agreed.digest == cached.digest:
-            return cast("Listed[S]", cached)
-        listed = Listed(agreed.rows, agreed.truncated, agreed.digest, {})
+            return cast("ListedPage[S]", cached)
+        listed = ListedPage(agreed.rows, agreed.truncated, agreed.digest, {})
         self._cache_page(key, listed)
         return listed
 
-    def _cache_page(self, key: bytes, listed: Listed[Any]) -> None:
+    def _cache_page(self, key: bytes, listed: ListedPage[Any]) -> None:
         """Cache a page, so that the next listing only has to confirm its digest."""
         self._pages.pop(key, None)
         if len(listed.rows) < CACHED_ROWS_MIN:
@@ -176,7 +176,7 @@ class Ranges:
         """
         targets, majority, _ = self._cluster.index_replicas(call.range_id)
         self._rotation += 1
-        first = preferred(targets, majority, self._rotation)
+        first = preferred_replicas(targets, majority, self._rotation)
         full = wire.encode(msgspec.structs.replace(call, cached_digest=known_digest))
         digest = wire.encode(msgspec.structs.replace(call, digest_only=True))
         confirming = frozenset(first[1:])
@@ -194,7 +194,7 @@ class Ranges:
         raise_if_stale(replies)
         pages = decoded_pages(replies, summary)
         for position, page in pages.items():
-            if position not in confirming and majority.of(
+            if position not in confirming and majority.is_met_by(
                 [p for p, other in pages.items() if other.digest == page.digest]
             ):
                 return page
@@ -210,7 +210,9 @@ class Ranges:
         """
         targets, majority, _ = self._cluster.index_replicas(call.range_id)
         head = wire.encode(call)
-        list_round = Round(targets, wire.LIST, lambda _: head, enough=_never, usable=majority.granted)
+        list_round = Round(
+            targets, wire.LIST, lambda _: head, enough=_never, usable=majority.granted
+        )
         replies = await list_round.run(timeout_s=LIST_TIMEOUT_S, refused_wait_s=MERGE_WAIT_S)
         raise_if_stale(replies)
         if majority.granted(replies):
@@ -225,7 +227,7 @@ class Ranges:
         If a replica's copy is damaged, the record is rewritten to all replicas.
         """
         register = Register(call.range_id, row.name.encode(), call.stage)
-        if _damaged(row):
+        if _is_damaged(row):
             await self._registers.renew(register)
         stored = await self._registers.read(register, inline=False)
         if not stored.flags & call.visible_flags:
@@ -249,7 +251,7 @@ class Ranges:
                 [range_id for range_id in stages if range_id not in totals]
             )
             for range_id, by_device in rows.items():
-                agreed = self._agreed(range_id, by_device)
+                agreed = self._agreed_totals(range_id, by_device)
                 if agreed is not None:
                     totals[range_id] = agreed
             disputed = {
@@ -258,7 +260,8 @@ class Ranges:
                 if range_id not in totals
             }
             largest_count = max(
-                (row.count for by_device in disputed.values() for row in by_device.values()), default=0
+                (row.count for by_device in disputed.values() for row in by_device.values()),
+                default=0,
             )
             if largest_count <= MERGE_ROWS or pause_s > AGREE_S_MAX:
                 break
@@ -284,7 +287,7 @@ class Ranges:
         }
 
         async def fetch(target: Target, call: wire.StatsCall) -> None:
-            frame = await target.link.ask(wire.STATS, target.device, wire.encode(call))
+            frame = await target.link.request(wire.STATS, target.device, wire.encode(call))
             if frame.status == wire.OK:
                 rows = wire.decode_stats(frame.body)
                 for range_id, row in zip(call.range_ids, rows, strict=True):
@@ -302,9 +305,9 @@ class Ranges:
     def _has_majority(self, range_id: bytes, rows: Mapping[int, wire.RangeStats]) -> bool:
         """Return True if a majority of the range's replicas has responded."""
         targets, majority, _ = self._cluster.index_replicas(range_id)
-        return majority.of([p for p, target in enumerate(targets) if target.device in rows])
+        return majority.is_met_by([p for p, target in enumerate(targets) if target.device in rows])
 
-    def _agreed(self, range_id: bytes, rows: Mapping[int, wire.RangeStats]) -> Totals | None:
+    def _agreed_totals(self, range_id: bytes, rows: Mapping[int, wire.RangeStats]) -> Totals | None:
         targets, majority, _ = self._cluster.index_replicas(range_id)
         digests = {
             position: rows[target.device].digest
@@ -312,7 +315,7 @@ class Ranges:
             if target.device in rows
         }
         for row in rows.values():
-            if majority.of([p for p, digest in digests.items() if digest == row.digest]):
+            if majority.is_met_by([p for p, digest in digests.items() if digest == row.digest]):
                 return Totals(row.count, row.size_bytes)
         return None
 
@@ -324,20 +327,20 @@ class Ranges:
             )
             count = size = 0
             try:
-                async for rows in _Merge(self, self._placed(call), Sized).chunks():
+                async for rows in _Merge(self, self._with_config(call), SizeFields).chunks():
                     sizes = [row.summary for row in rows if row.summary is not None]
                     count += sum(summary.marker is not True for summary in sizes)
                     size += sum(summary.size + summary.older_size for summary in sizes)
                 return Totals(count, size)
             except Moved as moved:
-                await self._cluster.learn(moved.epoch)
+                await self._cluster.wait_for_epoch(moved.epoch)
             # The process that began deleting the container may have crashed.
             except Stale as stale:
                 stage = stale.stage
         raise Unavailable("Moving", "the range moved repeatedly during the request; try again")
 
 
-class Replicas(Protocol[S]):
+class MergeSource(Protocol[S]):
     """The replica operations that a merge needs."""
 
     async def pages_to_merge(
@@ -361,31 +364,31 @@ class _Merge(Generic[S]):
 
     def __init__(
         self,
-        ranges: Replicas[S],
+        ranges: MergeSource[S],
         call: wire.ListCall,
         summary: type[S],
         *,
-        rows_at_once: int = MERGE_ROWS,
+        batch_rows: int = MERGE_ROWS,
     ) -> None:
         self._ranges = ranges
         self._call = call
         self._summary = summary
-        self._batch_rows = rows_at_once
+        self._batch_rows = batch_rows
         self._rows: list[ListedRow[S]] = []
-        self._jump: bytes | None = None
-        self._lost: dict[str, wire.Row[S]] = {}
+        self._skip_to: bytes | None = None
+        self._damaged_rows: dict[str, wire.Row[S]] = {}
 
-    async def run(self) -> Listed[S]:
+    async def run(self) -> ListedPage[S]:
         """Return the merged page."""
         async with contextlib.aclosing(self.chunks()) as chunks:
             async for rows in chunks:
-                self._jump = self._add_rows(rows)
+                self._skip_to = self._add_rows(rows)
                 if len(self._rows) > self._call.limit:
-                    return Listed(self._rows[: self._call.limit], truncated=True)
-        return Listed(self._rows, truncated=False)
+                    return ListedPage(self._rows[: self._call.limit], truncated=True)
+        return ListedPage(self._rows, truncated=False)
 
     async def chunks(self) -> AsyncGenerator[list[ListedRow[S]], None]:
-        """Yield settled live rows in chunks, skipping ahead when `_jump` is set."""
+        """Yield settled live rows in chunks, skipping ahead when `_skip_to` is set."""
         marker = self._call.marker
         while True:
             chunk = msgspec.structs.replace(
@@ -394,21 +397,21 @@ class _Merge(Generic[S]):
             pages, majority = await self._ranges.pages_to_merge(chunk, self._summary)
             merged, ended = self._merge(pages)
             yield await self._resolve_all(merged, pages, majority)
-            skip_to = self._take_jump()
+            skip_to = self._take_skip_marker()
             if skip_to is None and ended:
                 return
             marker = skip_to or merged[-1].name.encode()
 
-    def _take_jump(self) -> bytes | None:
-        skip_to, self._jump = self._jump, None
+    def _take_skip_marker(self) -> bytes | None:
+        skip_to, self._skip_to = self._skip_to, None
         return skip_to
 
     def _merge(self, pages: Mapping[int, wire.Page[S]]) -> tuple[list[wire.Row[S]], bool]:
         """Merge rows by highest ballot, up to the earliest end of a truncated page."""
         reverse = self._call.reverse
         best: dict[str, wire.Row[S]] = {}
-        self._lost = {
-            row.name: row for page in pages.values() for row in page.rows if _damaged(row)
+        self._damaged_rows = {
+            row.name: row for page in pages.values() for row in page.rows if _is_damaged(row)
         }
         ends = [page.rows[-1].name.encode() for page in pages.values() if page.truncated]
         for page in pages.values():
@@ -439,8 +442,8 @@ class _Merge(Generic[S]):
         semaphore = asyncio.Semaphore(RESOLVE_CONCURRENCY)
 
         async def state(row: wire.Row[S]) -> ListedRow[S] | None:
-            lost = self._lost.get(row.name)
-            if lost is None and majority.of(holders[row.name, row.ballot]):
+            lost = self._damaged_rows.get(row.name)
+            if lost is None and majority.is_met_by(holders[row.name, row.ballot]):
                 return (
                     ListedRow(row.name, row.summary)
                     if row.flags & self._call.visible_flags
@@ -463,27 +466,27 @@ class _Merge(Generic[S]):
             else:
                 common = row.name[: cut + len(delimiter)]
                 already_listed = not call.reverse and common == call.marker.decode()
-                if not already_listed and common != self._last():
+                if not already_listed and common != self._last_common_prefix():
                     self._rows.append(ListedRow(common, None))
                 if row is not rows[-1]:
-                    return self._past(common)
+                    return self._marker_after(common)
             if len(self._rows) > call.limit:
                 return None
         return None
 
-    def _last(self) -> str | None:
+    def _last_common_prefix(self) -> str | None:
         """Return the name of the last row if it is a common prefix, otherwise None."""
         last = self._rows[-1] if self._rows else None
         return last.name if last is not None and last.summary is None else None
 
-    def _past(self, common: str) -> bytes:
+    def _marker_after(self, common: str) -> bytes:
         """Return a marker beyond all names that start with `common`, in listing order."""
         if self._call.reverse:
             return common.encode()
         return common.encode() + "\U0010ffff".encode() * 256
 
 
-def _damaged(row: wire.Row[S]) -> bool:
+def _is_damaged(row: wire.Row[S]) -> bool:
     """Return True if the replica has the name but has lost its record."""
     return bool(row.flags & (wire.LIVE | wire.HIDDEN)) and row.summary is None
 
@@ -506,7 +509,7 @@ def _never(replies: Replies) -> bool:
 
 def raise_if_stale(replies: Mapping[int, Frame]) -> None:
     """Raise Moved if a replica has a newer ring, or Stale if it has a later stage."""
-    propose.check_placed(replies)
+    propose.raise_if_moved(replies)
     stages = [
         stage_of(wire.decode_rejection(frame.head).ballot)
         for frame in replies.values()

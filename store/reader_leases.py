@@ -27,15 +27,15 @@ from core.limits import LISTING_LIMIT_MAX
 from store import envelope, names
 from store.blobs import Blobs
 from store.capacity import CACHE_S, Capacity
-from store.concurrent import each
+from store.concurrent import map_concurrently
 from store.ranges import Ranges
 from store.record import Extent, ListQuery, ObjectRecord, Summary
-from store.register_types import NewRecord, Register, Stored
+from store.register_types import NewRecord, Register, StoredRecord
 from store.registers import Registers
 
 log = logging.getLogger("ringstack.store")
 
-READING_RANGE = xxhash.xxh3_128_digest(b"blobs being read")
+LEASE_RANGE = xxhash.xxh3_128_digest(b"blobs being read")
 RENEWALS = 6  # Lease renewals within the delay before replaced blobs are removed.
 CONCURRENCY = 16
 ID_DIGITS = 32
@@ -43,7 +43,7 @@ ID_DIGITS = 32
 T = TypeVar("T")
 
 
-class Reading:
+class ActiveRead:
     """A body being read, registered before its first byte is requested.
 
     `register` is that of its lease, if one may exist. `has_lease` means that a lease exists and
@@ -60,17 +60,19 @@ class Reading:
         self.register: Register | None = None
 
 
-class Stream(Generic[T]):
+class LeasedStream(Generic[T]):
     """The chunks of a body, protected until the stream is closed or collected."""
 
     __slots__ = ("_pieces", "_readers", "_reading")
 
-    def __init__(self, readers: Readers, reading: Reading, pieces: AsyncGenerator[T, None]) -> None:
+    def __init__(
+        self, readers: ReaderLeases, reading: ActiveRead, pieces: AsyncGenerator[T, None]
+    ) -> None:
         self._readers = readers
         self._reading = reading
         self._pieces = pieces
 
-    def __aiter__(self) -> Stream[T]:
+    def __aiter__(self) -> LeasedStream[T]:
         return self
 
     def __anext__(self) -> Awaitable[T]:
@@ -88,7 +90,7 @@ class Stream(Generic[T]):
             self._readers.end(self._reading)
 
 
-class Readers:
+class ReaderLeases:
     """Registry of this process's reads, with access to all processes' leases.
 
     Replaced blobs are kept for `delay_s`, or less when space is low.
@@ -110,32 +112,34 @@ class Readers:
         self._delay_s = delay_s
         self._capacity = capacity
         # Polls free space while any read is open.
-        self._watching: asyncio.Task[None] | None = None
-        self._open: dict[Reading, None] = {}
+        self._watch_task: asyncio.Task[None] | None = None
+        self._open: dict[ActiveRead, None] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         # By lease name: its token and when that was first seen.
         self._lease_tokens: dict[str, tuple[str, float]] = {}
 
-    def stream(self, manifest: Sequence[Extent], pieces: AsyncGenerator[T, None]) -> Stream[T]:
+    def stream(
+        self, manifest: Sequence[Extent], pieces: AsyncGenerator[T, None]
+    ) -> LeasedStream[T]:
         """Wrap a body's chunks in a stream that protects its blobs while it is open."""
         loop = asyncio.get_running_loop()
-        reading = Reading(manifest, loop.time())
+        reading = ActiveRead(manifest, loop.time())
         self._open[reading] = None
         if self._timer is None:
             self._timer = loop.call_later(self._delay_s / RENEWALS, self._renew_leases)
-        if self._capacity is not None and self._watching is None:
-            self._watching = loop.create_task(self._watch(self._capacity))
-        return Stream(self, reading, pieces)
+        if self._capacity is not None and self._watch_task is None:
+            self._watch_task = loop.create_task(self._watch_capacity(self._capacity))
+        return LeasedStream(self, reading, pieces)
 
-    def end(self, reading: Reading) -> None:
+    def end(self, reading: ActiveRead) -> None:
         """End a read and remove its lease, if it has one."""
         if reading.ended:
             return
         reading.ended = True
         del self._open[reading]
         if reading.register is not None:
-            self._begin(self._remove, reading.register)
+            self._spawn(self._remove_lease, reading.register)
 
     # -- Leases of this process -------------------------------------------------------------------
 
@@ -145,35 +149,37 @@ class Readers:
         self._timer = loop.call_later(every_s, self._renew_leases) if self._open else None
         long = [reading for reading in self._open if reading.began_s <= loop.time() - every_s]
         if long:
-            self._begin(self._write, long)
+            self._spawn(self._write_leases, long)
 
-    async def _watch(self, capacity: Capacity) -> None:
+    async def _watch_capacity(self, capacity: Capacity) -> None:
         """Write leases for all open reads whenever space is low."""
         try:
             await asyncio.sleep(CACHE_S)
             while self._open:
-                if await capacity.low_s() is not None:
-                    await self._write([reading for reading in self._open if not reading.has_lease])
+                if await capacity.low_duration_s() is not None:
+                    await self._write_leases(
+                        [reading for reading in self._open if not reading.has_lease]
+                    )
                 await asyncio.sleep(CACHE_S)
         finally:
-            self._watching = None
+            self._watch_task = None
 
-    def _begin(self, function: Callable[[T], Coroutine[Any, Any, None]], argument: T) -> None:
+    def _spawn(self, function: Callable[[T], Coroutine[Any, Any, None]], argument: T) -> None:
         task = asyncio.get_running_loop().create_task(function(argument))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _write(self, readings: Sequence[Reading]) -> None:
-        await each(readings, self._write_lease, at_once=CONCURRENCY)
+    async def _write_leases(self, readings: Sequence[ActiveRead]) -> None:
+        await map_concurrently(readings, self._write_lease, at_once=CONCURRENCY)
 
-    async def _write_lease(self, reading: Reading) -> None:
+    async def _write_lease(self, reading: ActiveRead) -> None:
         token = self._env.random_bytes(8).hex()
         record = ObjectRecord(
             self._env.wall_us(), 0, token, "", {}, reading.manifest, 0, shared=True
         )
         if reading.register is None:
             name = reading.manifest[0].blob + self._env.random_bytes(8)
-            reading.register = Register(READING_RANGE, name.hex().encode(), 0)
+            reading.register = Register(LEASE_RANGE, name.hex().encode(), 0)
         try:
             stamp = await self._blobs.touch(reading.manifest)
             entry = names.object_entry(record, b"", stamp=stamp)
@@ -182,19 +188,19 @@ class Readers:
                 reading.has_lease = True
             except Full:
                 # The lease's name is enough to stop the reaper. The garbage collector needs the
-                # manifest or a recent touch, so `has_lease` stays False and `_watch` calls this
-                # method again.
+                # manifest or a recent touch, so `has_lease` stays False and `_watch_capacity` calls
+                # this method again.
                 short = names.object_entry(msgspec.structs.replace(record, manifest=()), b"")
                 await self._registers.mutate(reading.register, lambda _: short)
         except RingstackError as error:
             log.info("could not write a reader lease yet: %s", error.message)
         if reading.ended:
-            await self._remove(reading.register)
+            await self._remove_lease(reading.register)
 
-    async def _remove(self, lease: Register) -> None:
+    async def _remove_lease(self, lease: Register) -> None:
         """Delete a lease. If that fails, the reaper later detects it as dead."""
 
-        def bury(current: Stored) -> NewRecord | None:
+        def bury(current: StoredRecord) -> NewRecord | None:
             return NewRecord(envelope.NIL) if current.exists else None
 
         try:
@@ -204,7 +210,7 @@ class Readers:
 
     # -- Leases of all processes ------------------------------------------------------------------
 
-    async def all(self) -> set[bytes]:
+    async def blobs_being_read(self) -> set[bytes]:
         """Return the first blob ID of every body being read anywhere in the cluster.
 
         Raises:
@@ -214,7 +220,7 @@ class Readers:
         tokens: dict[str, tuple[str, float]] = {}
         query, truncated = ListQuery(limit=LISTING_LIMIT_MAX), True
         while truncated:
-            page = await self._ranges.page(READING_RANGE, 0, query, Summary)
+            page = await self._ranges.page(LEASE_RANGE, 0, query, Summary)
             for row in page.rows:
                 token = "" if row.summary is None else row.summary.etag
                 previous = self._lease_tokens.get(row.name, ("", now_s))
@@ -224,6 +230,6 @@ class Readers:
         dead = [name for name, (_, since_s) in tokens.items() if since_s <= now_s - self._delay_s]
         for name in dead:
             del tokens[name]
-            self._begin(self._remove, Register(READING_RANGE, name.encode(), 0))
+            self._spawn(self._remove_lease, Register(LEASE_RANGE, name.encode(), 0))
         self._lease_tokens = tokens
         return {bytes.fromhex(name[:ID_DIGITS]) for name in tokens}

@@ -29,9 +29,9 @@ from store import names
 from store.blobs import Blobs
 from store.capacity import CACHE_S, LOW_SPACE_DELAY_S, Capacity
 from store.record import Extent, ObjectRecord, PartMark
-from store.register_types import Mutated, Register
+from store.register_types import MutationResult, Register
 from store.registers import Registers
-from store.versions import dropped
+from store.versions import dropped_versions
 
 log = logging.getLogger("ringstack.store")
 
@@ -41,7 +41,7 @@ PAUSE_S = 0.1  # Pause between batches.
 RETRY_S = 10.0  # Retry delay if the reader leases could not be listed.
 # Encoded extents in the queue, enough for 250,000 small objects.
 QUEUE_BYTES_MAX = 8 * 1024 * 1024
-WRITTEN_BYTES = 1024 * 1024  # Encoded extents in one record.
+RECORD_BYTES = 1024 * 1024  # Encoded extents in one record.
 WRITING_MAX = 4  # Concurrent record writes. Any overflow is left to the sweep.
 RETIRED_RANGE = xxhash.xxh3_128_digest(b"retired blobs")
 
@@ -76,7 +76,7 @@ class Reaper:
         self._being_read = being_read
         self._capacity = capacity
         # Polls free space while blobs are queued.
-        self._watching: asyncio.Task[None] | None = None
+        self._watch_task: asyncio.Task[None] | None = None
         self._early_s = 0.0  # Seconds by which the delay is currently shortened.
         self._reap_task: asyncio.Task[None] | None = None
         # Pairs of due time and encoded extents.
@@ -86,26 +86,26 @@ class Reaper:
         self._timer: asyncio.TimerHandle | None = None
         self._writing: set[asyncio.Task[None]] = set()
 
-    def replaced(self, outcome: Mutated, new: ObjectRecord | None = None) -> None:
+    def retire_replaced(self, outcome: MutationResult, new: ObjectRecord | None = None) -> None:
         """Retire the versions that a mutation removed, if its outcome is certain.
 
         `new` is the record that is now stored.
         """
         if outcome.certain and outcome.new is not None and outcome.before.exists:
-            for version in dropped(names.decode_object(outcome.before.record), new):
+            for version in dropped_versions(names.decode_object(outcome.before.record), new):
                 self.retire(version)
 
     def retire(self, record: ObjectRecord) -> None:
         """Queue the blobs of a record that was replaced or deleted."""
         if not record.manifest or not record.owns_blobs:
             return
-        self._put(_encode(record.manifest))
+        self._enqueue(_encode(record.manifest))
         if self._queued_bytes > QUEUE_BYTES_MAX:
             self._write_batch()
         if self._timer is None:
-            self._wait(self._delay_s)
-        if self._capacity is not None and self._watching is None:
-            self._watching = asyncio.get_running_loop().create_task(self._watch())
+            self._schedule(self._delay_s)
+        if self._capacity is not None and self._watch_task is None:
+            self._watch_task = asyncio.get_running_loop().create_task(self._watch_capacity())
 
     def release(self, record: ObjectRecord) -> None:
         """Queue the blobs of an expired retired-range record for immediate removal.
@@ -117,38 +117,38 @@ class Reaper:
             extents = _encode(tuple(islice(rest, count)))
             self._queue.appendleft((0.0, extents))
             self._queued_bytes += len(extents)
-        self._wait(0.0)
+        self._schedule(0.0)
 
     @property
     def queued_bytes(self) -> int:
         """Size of the queued extents in bytes."""
         return self._queued_bytes
 
-    async def _watch(self) -> None:
+    async def _watch_capacity(self) -> None:
         """Drop blobs early for as long as space is low."""
         try:
             while self._queue:
                 self._early_s = await self.early_s()
                 if self._early_s and self._reap_task is None:
-                    self._wait(0.0)
+                    self._schedule(0.0)
                 await asyncio.sleep(CACHE_S)
         finally:
-            self._watching = None
+            self._watch_task = None
 
     async def early_s(self) -> float:
         """Return the seconds by which to shorten the delay.
 
         This is nonzero once space has been low long enough for all readers to have noticed.
         """
-        low_s = None if self._capacity is None else await self._capacity.low_s()
+        low_s = None if self._capacity is None else await self._capacity.low_duration_s()
         is_known = low_s is not None and low_s >= LOW_SPACE_DELAY_S - CACHE_S
         return self._delay_s - LOW_SPACE_DELAY_S if is_known else 0.0
 
-    def _put(self, extents: bytes) -> None:
+    def _enqueue(self, extents: bytes) -> None:
         self._queue.append((asyncio.get_running_loop().time() + self._delay_s, extents))
         self._queued_bytes += len(extents)
 
-    def _wait(self, delay_s: float) -> None:
+    def _schedule(self, delay_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._reap)
@@ -161,12 +161,12 @@ class Reaper:
             self._blobs.drop({(extent.blob, extent.policy): None for extent in batch})
         now_s = asyncio.get_running_loop().time() + self._early_s
         if len(batch) == BATCH_MAX:
-            self._wait(PAUSE_S)
+            self._schedule(PAUSE_S)
         elif self._queue and self._queue[0][0] <= now_s:
             if self._reap_task is None:
                 self._reap_task = asyncio.get_running_loop().create_task(self._dequeue_due(now_s))
         elif self._queue:
-            self._wait(max(PAUSE_S, self._queue[0][0] - now_s))
+            self._schedule(max(PAUSE_S, self._queue[0][0] - now_s))
 
     async def _dequeue_due(self, now_s: float) -> None:
         """Dequeue the next due bodies, and requeue those that are still being read."""
@@ -179,7 +179,7 @@ class Reaper:
                 extents = self._dequeue()[1]
                 manifest = _decode(extents)
                 if manifest[0].blob in being_read:
-                    self._put(extents)
+                    self._enqueue(extents)
                 else:
                     due.append(manifest)
             self._due = (blob for manifest in due for extent in manifest for blob in extent.blobs())
@@ -187,7 +187,7 @@ class Reaper:
             log.info("deletion of replaced blobs is postponed: %s", error.message)
         finally:
             self._reap_task = None
-            self._wait(wait_s)
+            self._schedule(wait_s)
 
     def _dequeue(self) -> tuple[float, bytes]:
         due_s, extents = self._queue.popleft()
@@ -199,7 +199,7 @@ class Reaper:
     def _write_batch(self) -> None:
         """Persist as many of the oldest entries as fit in one record."""
         due_s, manifests, size = 0.0, [], 0
-        while self._queue and size < WRITTEN_BYTES:
+        while self._queue and size < RECORD_BYTES:
             due_s, extents = self._dequeue()
             manifests.append(extents)
             size += len(extents)

@@ -24,7 +24,7 @@ class Register(NamedTuple):
     stage: int
 
 
-class Stored(NamedTuple):
+class StoredRecord(NamedTuple):
     """A confirmed record. `record` is msgpack nil for a tombstone or absent register."""
 
     ballot: bytes
@@ -57,21 +57,21 @@ class NewRecord(NamedTuple):
     stamp: int = wire.NOTHING_NEW
 
 
-class Mutated(NamedTuple):
+class MutationResult(NamedTuple):
     """Outcome of a mutation: the previous value and the current ballot.
 
     `new` is None if `decide` kept the record. `certain` is False if an earlier attempt of this
     request took effect, in which case `before` may be its result.
     """
 
-    before: Stored
+    before: StoredRecord
     ballot: bytes
     new: NewRecord | None
     certain: bool = True
 
 
-ABSENT = Stored(ZERO, 0, NIL, b"")
-Decide = Callable[[Stored], NewRecord | None]
+ABSENT = StoredRecord(ZERO, 0, NIL, b"")
+Decide = Callable[[StoredRecord], NewRecord | None]
 
 
 def accept_head(
@@ -105,7 +105,7 @@ def accept_head(
     )
 
 
-def same(current: Stored) -> NewRecord:
+def unchanged_record(current: StoredRecord) -> NewRecord:
     """Return a NewRecord that stores the current value again."""
     return NewRecord(
         current.record,
@@ -120,17 +120,17 @@ def same(current: Stored) -> NewRecord:
 def envelope_of(value: QuorumValue) -> Envelope:
     """Decode the envelope (lineage and record) of a quorum value."""
     start = value.state.summary_bytes
-    envelope = envelopes.unseal(value.body[start : start + value.state.meta_bytes])
-    return envelopes.raised(envelope, value.floor) if value.floor else envelope
+    envelope = envelopes.decode_envelope(value.body[start : start + value.state.meta_bytes])
+    return envelopes.with_floor(envelope, value.floor) if value.floor else envelope
 
 
-def stored_of(value: QuorumValue, envelope: Envelope) -> Stored:
-    """Convert a quorum value and its envelope to a `Stored`."""
+def stored_of(value: QuorumValue, envelope: Envelope) -> StoredRecord:
+    """Convert a quorum value and its envelope to a `StoredRecord`."""
     state = value.state
     if state.ballot == ZERO:
         return ABSENT
     end = state.summary_bytes + state.meta_bytes
-    return Stored(
+    return StoredRecord(
         state.ballot,
         state.flags,
         bytes(envelope.record),

@@ -27,21 +27,21 @@ from store.cluster import Cluster, Replicas
 from store.envelope import Envelope
 from store.keyed_lock import KeyedLock
 from store.propose import Blocked, Fenced, QuorumValue
-from store.range_prepare import SERIES_RETRY_S, SERIES_S, Series, after
+from store.range_prepare import SERIES_RETRY_S, SERIES_S, Series, prefix_end
 from store.register_types import (
     ABSENT,
     Decide,
-    Mutated,
+    MutationResult,
     NewRecord,
     Register,
-    Stored,
+    StoredRecord,
     accept_head,
     check_size,
     envelope_of,
-    same,
     stored_of,
+    unchanged_record,
 )
-from store.round import HEDGE_S, Replies, Round, preferred
+from store.round import HEDGE_S, Replies, Round, preferred_replicas
 
 ROUND_TIMEOUT_S = 3.0
 # Other replicas may still store the record, which saves a round.
@@ -50,7 +50,7 @@ NO_MAJORITY_S = 2.5  # How long to wait for replicas to return before responding
 RETRY_S = (0.002, 0.005, 0.01, 0.02, 0.04)
 
 
-class Sent(NamedTuple):
+class PendingAccept(NamedTuple):
     """An in-flight accept for the next name of a series."""
 
     register: Register
@@ -91,7 +91,7 @@ class Registers:
 
     # -- Reading ----------------------------------------------------------------------------------
 
-    async def read(self, register: Register, *, inline: bool = True) -> Stored:
+    async def read(self, register: Register, *, inline: bool = True) -> StoredRecord:
         """Return the current record, confirmed by a majority.
 
         Raises:
@@ -105,7 +105,7 @@ class Registers:
             try:
                 value = await self._read_round(register, inline=inline)
             except Moved as moved:
-                value = await self._follow(moved)
+                value = await self._wait_for_ring(moved)
             if isinstance(value, QuorumValue):
                 if (value.confirmed or "no-write-back" in self._broken) and value.complete:
                     return stored_of(value, envelope_of(value))
@@ -116,26 +116,28 @@ class Registers:
             )
             if give_up or waited > limits.READ_DEADLINE_S:
                 raise Unavailable("NoMajority", "no majority of the index replicas is responding")
-            await self._pause(tries)
+            await self._back_off(tries)
             tries += 1
 
     def _majority_unreachable(self, register: Register) -> bool:
         """Return True if no majority has been reachable for at least NO_MAJORITY_S."""
         targets, majority, _ = self._cluster.index_replicas(register.range_id)
         since_s = asyncio.get_running_loop().time() - NO_MAJORITY_S
-        down_since = [target.link.gone_since_s for target in targets]
-        return not majority.of([n for n, s in enumerate(down_since) if s is None or s > since_s])
+        down_since = [target.link.down_since_s for target in targets]
+        return not majority.is_met_by(
+            [n for n, s in enumerate(down_since) if s is None or s > since_s]
+        )
 
-    async def _follow(self, moved: Moved) -> Blocked:
+    async def _wait_for_ring(self, moved: Moved) -> Blocked:
         """Wait for the ring in which the range moved, so that the round can be retried."""
-        await self._cluster.learn(moved.epoch)
+        await self._cluster.wait_for_epoch(moved.epoch)
         return Blocked(ZERO, 0, full=False)
 
     async def _read_round(self, register: Register, *, inline: bool) -> QuorumValue | Blocked:
         range_id, name, stage = register
         targets, majority, config = self._cluster.index_replicas(range_id)
         self._rotation += 1
-        first = preferred(targets, majority, self._rotation)
+        first = preferred_replicas(targets, majority, self._rotation)
         wants = dict.fromkeys(range(len(targets)), wire.WANT_ALL if inline else wire.WANT_META)
         for position in first[1:]:
             wants[position] = wire.WANT_BALLOT
@@ -173,7 +175,7 @@ class Registers:
         needs_inline: bool = False,
         series: bytes = b"",
         request_id: bytes = b"",
-    ) -> Mutated:
+    ) -> MutationResult:
         """Atomically replace the record with `decide(current)`.
 
         None keeps the record. `decide` may be called several times. If it raises Refused, nothing
@@ -209,7 +211,9 @@ class Registers:
         config = self._cluster.index_replicas(register.range_id).config
         return self._cluster.clock.ballot(register.stage, config)
 
-    async def _serialized(self, register: Register, decide: Decide, attempt: _Attempt) -> Mutated:
+    async def _serialized(
+        self, register: Register, decide: Decide, attempt: _Attempt
+    ) -> MutationResult:
         """Run a mutation after this process's earlier mutations of the same register."""
         key = (register.range_id, register.name)
         try:
@@ -224,7 +228,7 @@ class Registers:
         decide: Decide,
         prefix: bytes,
         stored: Callable[[], None] | None = None,
-    ) -> Sent | None:
+    ) -> PendingAccept | None:
         """Immediately send the accept for the next name of a series.
 
         Return None if nothing was sent, in which case the caller must use `mutate`. Otherwise the
@@ -242,23 +246,25 @@ class Registers:
         if series.prepared is None or not series.claim(name):
             return None
         ballot, value = series.ballot, series.prepared
-        new, _ = _decided(decide, ABSENT)
+        new, _ = _call_decide(decide, ABSENT)
         if new is None:  # The prepare's result is old, so it cannot justify a response.
             return None
-        child = envelopes.descend(envelope_of(value), ballot, new.record)
-        body = b"".join((new.summary, envelopes.seal(child), new.inline))
+        child = envelopes.child_envelope(envelope_of(value), ballot, new.record)
+        body = b"".join((new.summary, envelopes.encode_envelope(child), new.inline))
         check_size(new, body)
         head = accept_head(register, value.generation, ballot, new=new, body=body, lone=True)
-        accept_round = self._begin_store(replicas, wire.ACCEPT, head, body, lone=True, stored=stored)
+        accept_round = self._begin_accept(
+            replicas, wire.ACCEPT, head, body, lone=True, stored=stored
+        )
         self._cluster.env.yield_cpu()
-        return Sent(register, decide, ballot, new, accept_round)
+        return PendingAccept(register, decide, ballot, new, accept_round)
 
-    async def wait_stored(self, sent: Sent) -> Mutated:
+    async def wait_stored(self, sent: PendingAccept) -> MutationResult:
         """Wait until a sent name is stored, falling back to `mutate` logic on conflict."""
         register, decide, ballot, new, accept_round = sent
         with contextlib.suppress(Moved):
-            if await self._end_store(accept_round) is None:
-                return Mutated(ABSENT, ballot, new)
+            if await self._end_accept(accept_round) is None:
+                return MutationResult(ABSENT, ballot, new)
         self._series.pop(register.range_id, None)
         return await self._serialized(register, decide, _Attempt(wire.WANT_META, ballot, sent=True))
 
@@ -278,12 +284,12 @@ class Registers:
         envelope = Envelope(ballot, (ballot,), msgspec.Raw(new.record))
         if "overwrite-untold" in self._broken:
             envelope = Envelope(ZERO, (), envelope.record)
-        body = b"".join((new.summary, envelopes.seal(envelope), new.inline))
+        body = b"".join((new.summary, envelopes.encode_envelope(envelope), new.inline))
         check_size(new, body)
         heads = [accept_head(register, 0, ballot, new=new, body=body) for register in registers]
         call = wire.encode(wire.AcceptAll(heads))
         with contextlib.suppress(Moved):
-            if await self._store(replicas, wire.ACCEPT_ALL, call, body) is None:
+            if await self._run_accept(replicas, wire.ACCEPT_ALL, call, body) is None:
                 return
         for register in registers:
             await self._mutate(register, lambda _: new, _Attempt(wire.WANT_META, ballot, sent=True))
@@ -293,29 +299,31 @@ class Registers:
 
         This updates a replica that promised a ballot whose accept never arrived.
         """
-        await self.mutate(register, same, needs_inline=True)
+        await self.mutate(register, unchanged_record, needs_inline=True)
 
-    async def _mutate(self, register: Register, decide: Decide, attempt: _Attempt) -> Mutated:
+    async def _mutate(
+        self, register: Register, decide: Decide, attempt: _Attempt
+    ) -> MutationResult:
         loop = asyncio.get_running_loop()
         start = loop.time()
         tries = 0
         while True:
             try:
-                outcome = await self._try(register, decide, attempt)
+                outcome = await self._try_mutation(register, decide, attempt)
             except Moved as moved:
-                outcome = await self._follow(moved)
-            if isinstance(outcome, Mutated):
+                outcome = await self._wait_for_ring(moved)
+            if isinstance(outcome, MutationResult):
                 return outcome
             if outcome.above != ZERO:
                 self._cluster.clock.observe(clock_of(outcome.above))
             lost = bool(outcome.lost) and self._majority_unreachable(register)
             _raise_unless_retryable(outcome, attempt, loop.time() - start, lost=lost)
-            await self._pause(tries)
+            await self._back_off(tries)
             tries += 1
 
-    async def _try(
+    async def _try_mutation(
         self, register: Register, decide: Decide, attempt: _Attempt
-    ) -> Mutated | Blocked:
+    ) -> MutationResult | Blocked:
         """Run one prepare and one accept. Blocked means retry with a higher ballot."""
         replicas = self._cluster.index_replicas(register.range_id)
         ballot = self._cluster.clock.ballot(register.stage, replicas.config)
@@ -327,11 +335,11 @@ class Registers:
         parent = envelope_of(value)
         current = stored_of(value, parent)
         done = self._already_applied(parent, attempt)
-        new, rejection = (None, None) if done else _decided(decide, current)
+        new, rejection = (None, None) if done else _call_decide(decide, current)
         request_id, body = attempt.request_id or ballot, b""
         if new is not None:
-            child = envelopes.descend(parent, request_id, new.record)
-            body = b"".join((new.summary, envelopes.seal(child), new.inline))
+            child = envelopes.child_envelope(parent, request_id, new.record)
+            body = b"".join((new.summary, envelopes.encode_envelope(child), new.inline))
             try:
                 check_size(new, body)
             # An accept from an earlier attempt may already be in flight.
@@ -347,8 +355,8 @@ class Registers:
                 del rejection
         attempt.request_id, attempt.sent = request_id, True
         head = accept_head(register, value.generation, ballot, new=new, body=body)
-        blocked = await self._store(replicas, wire.ACCEPT, head, body)
-        return blocked or Mutated(current, ballot, new)
+        blocked = await self._run_accept(replicas, wire.ACCEPT, head, body)
+        return blocked or MutationResult(current, ballot, new)
 
     async def _prepare_next(self, register: Register, prefix: bytes) -> None:
         """Prepare the series if necessary, so that its next name needs no prepare."""
@@ -369,7 +377,7 @@ class Registers:
         targets, majority, config = replicas
         ballot, generation = self._cluster.clock.ballot(stage, config), self._cluster.generation
         head = wire.encode(
-            wire.PrepareSeries(range_id, name, after(series.prefix), ballot, generation)
+            wire.PrepareSeries(range_id, name, prefix_end(series.prefix), ballot, generation)
         )
         replies = await Round(
             targets, wire.PREPARE_SERIES, lambda _: head, enough=majority.granted
@@ -377,7 +385,7 @@ class Registers:
         result = propose.evaluate_replies(replies, majority, {})
         if isinstance(result, QuorumValue):
             self._cluster.observe_generation(result.generation)
-            series.granted(ballot, result, stage=stage, config=config)
+            series.on_granted(ballot, result, stage=stage, config=config)
         else:
             series.until_s = asyncio.get_running_loop().time() + SERIES_RETRY_S
 
@@ -385,7 +393,7 @@ class Registers:
         """Return True if the lineage contains this request's earlier accept."""
         if not attempt.request_id or "no-lineage" in self._broken:
             return False
-        applied = envelopes.knows(parent, attempt.request_id)
+        applied = envelopes.was_applied(parent, attempt.request_id)
         if applied is None and not attempt.sent:
             raise UnknownOutcome(
                 "Forgotten", "it can no longer be determined whether this request took effect"
@@ -402,7 +410,7 @@ class Registers:
         value: QuorumValue,
         attempt: _Attempt,
         rejection: Refused | None,
-    ) -> Mutated | Blocked:
+    ) -> MutationResult | Blocked:
         """Return or raise based on the current record, re-accepting it if unconfirmed."""
         current = stored_of(value, envelope_of(value))
         state = value.state
@@ -413,12 +421,12 @@ class Registers:
             if state.inline_bytes and attempt.want != wire.WANT_ALL:
                 attempt.want = wire.WANT_ALL
                 return Blocked(ZERO, 0, full=False)
-            blocked = await self._accept(
+            blocked = await self._reaccept(
                 replicas,
                 register,
                 value.generation,
                 ballot,
-                new=same(current),
+                new=unchanged_record(current),
                 body=bytes(value.body),
             )
             if blocked is not None:
@@ -429,7 +437,7 @@ class Registers:
                 raise rejection
             finally:
                 del rejection
-        return Mutated(current, current.ballot, None, certain=not attempt.request_id)
+        return MutationResult(current, current.ballot, None, certain=not attempt.request_id)
 
     # -- Rounds -----------------------------------------------------------------------------------
 
@@ -442,22 +450,22 @@ class Registers:
             wire.Prepare(register.range_id, register.name, ballot, attempt.want, generation)
         )
         self._rotation += 1
-        first = preferred(targets, majority, self._rotation)
+        first = preferred_replicas(targets, majority, self._rotation)
         replies = await Round(targets, wire.PREPARE, lambda _: head, enough=majority.granted).run(
             first=first, hedge_s=HEDGE_S, timeout_s=ROUND_TIMEOUT_S
         )
         wants = dict.fromkeys(range(len(targets)), attempt.want)
         result = propose.evaluate_replies(replies, majority, wants)
         if isinstance(result, Fenced):
-            raise _fenced_at(result, attempt)
+            raise _fenced_error(result, attempt)
         if isinstance(result, QuorumValue):
             self._cluster.observe_generation(result.generation)
-            if result.floor and self._has_older_copies(replicas, register, replies):
+            if result.floor and self._has_rolled_back_replica(replicas, register, replies):
                 return Blocked(ZERO, 0, full=False)
         return result
 
     @staticmethod
-    def _has_older_copies(replicas: Replicas, register: Register, replies: Replies) -> bool:
+    def _has_rolled_back_replica(replicas: Replicas, register: Register, replies: Replies) -> bool:
         """Return True if any responding replica was restored from an older copy.
 
         Such replicas are notified, and do not vote until they have resynchronised their data.
@@ -465,15 +473,15 @@ class Registers:
         targets, majority, config = replicas
         if len(majority.sets) > 1:
             return False  # A joining replica has never had a floor.
-        older, common_floor = propose.older_copies(replies)
+        older, common_floor = propose.rolled_back_replicas(replies)
         call = wire.encode(
             maintenance_wire.Floor(register.range_id, config, common_floor or ZERO, common_floor)
         )
         for position in older:
-            targets[position].link.tell(wire.FLOOR, targets[position].device, call, b"")
+            targets[position].link.notify(wire.FLOOR, targets[position].device, call, b"")
         return bool(older)
 
-    async def _accept(
+    async def _reaccept(
         self,
         replicas: Replicas,
         register: Register,
@@ -492,15 +500,15 @@ class Registers:
             UnknownOutcome: The accept was fenced or too late.
         """
         head = accept_head(register, basis, ballot, new=new, body=body, settles=True)
-        return await self._store(replicas, wire.ACCEPT, head, body)
+        return await self._run_accept(replicas, wire.ACCEPT, head, body)
 
-    async def _store(
+    async def _run_accept(
         self, replicas: Replicas, operation: int, head: bytes, body: bytes
     ) -> Blocked | None:
         """Run an accept round to completion."""
-        return await self._end_store(self._begin_store(replicas, operation, head, body))
+        return await self._end_accept(self._begin_accept(replicas, operation, head, body))
 
-    def _begin_store(
+    def _begin_accept(
         self,
         replicas: Replicas,
         operation: int,
@@ -518,7 +526,7 @@ class Registers:
         """
         targets, majority, _ = replicas
         granted = _any_granted if "write-quorum-1" in self._broken else majority.granted
-        first = preferred(targets, majority, 0) if lone else None
+        first = preferred_replicas(targets, majority, 0) if lone else None
         accept_round = Round(targets, operation, lambda _: head, body=body, enough=granted)
         accept_round.begin(
             first=first,
@@ -531,7 +539,7 @@ class Registers:
         return accept_round
 
     @staticmethod
-    async def _end_store(accept_round: Round) -> Blocked | None:
+    async def _end_accept(accept_round: Round) -> Blocked | None:
         """Finish an accept round; return None on a majority, otherwise the obstacle.
 
         Raises:
@@ -542,14 +550,14 @@ class Registers:
         if accept_round.enough(replies):
             accept_round.notify_rest()
             return None
-        propose.check_placed(replies)
+        propose.raise_if_moved(replies)
         if any(frame.status == wire.LATE for frame in replies.values()):
             raise UnknownOutcome("TooLate", "the upload took so long that it may have been swept")
-        if propose.fenced(replies) is not None:
+        if propose.find_fence(replies) is not None:
             raise UnknownOutcome("Fenced", "the container changed while the write was under way")
-        return propose.blocked(replies, len(accept_round.targets))
+        return propose.summarize_failure(replies, len(accept_round.targets))
 
-    async def _pause(self, tries: int) -> None:
+    async def _back_off(self, tries: int) -> None:
         delay_s = RETRY_S[min(tries, len(RETRY_S) - 1)]
         await asyncio.sleep(delay_s * (0.5 + self._cluster.env.random()))
 
@@ -559,12 +567,12 @@ def _any_granted(replies: Replies) -> bool:
     return any(frame.status == wire.OK for frame in replies.values())
 
 
-def _keep_current(current: Stored) -> None:
+def _keep_current(current: StoredRecord) -> None:
     """Return None, so that the mutation only confirms the current record."""
     del current
 
 
-def _decided(decide: Decide, current: Stored) -> tuple[NewRecord | None, Refused | None]:
+def _call_decide(decide: Decide, current: StoredRecord) -> tuple[NewRecord | None, Refused | None]:
     """Return the result of `decide` and any Refused error that it raised.
 
     The error is deferred until the record is confirmed.
@@ -575,7 +583,7 @@ def _decided(decide: Decide, current: Stored) -> tuple[NewRecord | None, Refused
         return None, refusal
 
 
-def _fenced_at(result: Fenced, attempt: _Attempt) -> Unavailable:
+def _fenced_error(result: Fenced, attempt: _Attempt) -> Unavailable:
     if attempt.sent:
         return UnknownOutcome("Fenced", "the container changed while the write was under way")
     return Stale(result.stage)

@@ -25,7 +25,7 @@ Enough = Callable[[Replies], bool]
 HEDGE_S = 0.05
 SLOW_FOR_S = 3.0
 REFUSED_WAIT_S = 0.15  # Time allowed for the other replicas after one has rejected the call.
-_NO = frozenset({wire.REFUSED, wire.STALE, wire.OLD_RING})
+_REJECTIONS = frozenset({wire.REFUSED, wire.STALE, wire.OLD_RING})
 
 
 class Round:
@@ -36,9 +36,9 @@ class Round:
         "_future",
         "_loop",
         "_message",
+        "_on_enough",
         "_refused_wait_s",
-        "_rest_s",
-        "_then",
+        "_remaining_s",
         "_timer",
         "_uncontacted",
         "_wait_shortened",
@@ -66,10 +66,10 @@ class Round:
         self._future: asyncio.Future[None] = self._loop.create_future()
         self._calls: list[tuple[Target, int]] = []
         self._timer: asyncio.TimerHandle | None = None
-        self._rest_s = 0.0
+        self._remaining_s = 0.0
         self._refused_wait_s = REFUSED_WAIT_S
         self._wait_shortened = False
-        self._then: Callable[[], None] | None = None
+        self._on_enough: Callable[[], None] | None = None
         self._uncontacted: list[int] = []
         self.replies: Replies = {}
 
@@ -101,14 +101,14 @@ class Round:
         system call with others from this loop iteration. `then` is called as soon as there are
         enough responses.
         """
-        self._then = then
+        self._on_enough = then
         self._refused_wait_s = refused_wait_s
         positions = range(len(self.targets))
         initial = list(positions) if first is None else list(first)
         self._uncontacted = [position for position in positions if position not in initial]
         if self._uncontacted:
-            self._rest_s = timeout_s - hedge_s
-            self._timer = self._loop.call_later(hedge_s, self._tick)
+            self._remaining_s = timeout_s - hedge_s
+            self._timer = self._loop.call_later(hedge_s, self._hedge)
         else:
             self._timer = self._loop.call_later(timeout_s, self._finish)
         for position in initial:
@@ -123,7 +123,7 @@ class Round:
             if self._timer is not None:
                 self._timer.cancel()
             for target, number in self._calls:
-                target.link.forget(number)
+                target.link.abandon(number)
         return self.replies
 
     def notify_rest(self) -> None:
@@ -131,7 +131,7 @@ class Round:
         operation, heads, body = self._message
         for position in self._uncontacted:
             target = self.targets[position]
-            target.link.tell(operation, target.device, heads(position), body)
+            target.link.notify(operation, target.device, heads(position), body)
 
     def _send(self, position: int, *, at_once: bool = False) -> None:
         operation, heads, body = self._message
@@ -145,10 +145,10 @@ class Round:
         )
         self._calls.append((target, number))
 
-    def _tick(self) -> None:
+    def _hedge(self) -> None:
         """Hedge to the remaining replicas, and reuse the timer for the final timeout."""
         self._mark_silent_slow()
-        self._timer = self._loop.call_later(self._rest_s, self._finish)
+        self._timer = self._loop.call_later(self._remaining_s, self._finish)
         self._send_to_rest()
 
     @property
@@ -173,8 +173,8 @@ class Round:
         self.replies[position] = frame
         if self.enough(self.replies):
             self._finish()
-            if self._then is not None:
-                self._then()
+            if self._on_enough is not None:
+                self._on_enough()
             return
         all_responded = len(self.replies) + len(self._uncontacted) == len(self.targets)
         if self._uncontacted and (frame.status != wire.OK or all_responded):
@@ -182,7 +182,7 @@ class Round:
         if len(self.replies) == len(self.targets):
             self._finish()
         elif not self._future.done() and (
-            frame.status in _NO or (self.usable is not None and self.usable(self.replies))
+            frame.status in _REJECTIONS or (self.usable is not None and self.usable(self.replies))
         ):
             self._shorten_wait()
 
@@ -208,16 +208,16 @@ class Round:
             self._future.set_result(None)
 
 
-def preferred(targets: Sequence[Target], majority: Majority, rotation: int) -> list[int]:
+def preferred_replicas(targets: Sequence[Target], majority: Majority, rotation: int) -> list[int]:
     """Return the positions of a majority to contact first.
 
-    Connected replicas come first, starting at `rotation` to spread load. Recently slow replicas come
-    after the others.
+    Connected replicas come first, starting at `rotation` to spread load. Recently slow replicas
+    come after the others.
     """
     total = len(targets)
     order = [(rotation + step) % total for step in range(total)]
     if len(majority.sets) > 1:  # Prefer replicas that belong to both sets.
-        order.sort(key=lambda position: not majority.shared(position))
+        order.sort(key=lambda position: not majority.in_all_sets(position))
     now_s = asyncio.get_running_loop().time()
     penalties = [_preference_key(target, now_s) for target in targets]
     if any(penalties):
@@ -225,7 +225,7 @@ def preferred(targets: Sequence[Target], majority: Majority, rotation: int) -> l
     chosen: list[int] = []
     for position in order:
         chosen.append(position)
-        if majority.of(chosen):
+        if majority.is_met_by(chosen):
             break
     return chosen
 
@@ -267,7 +267,9 @@ async def call_each(
             mark_slow(tasks[task], loop.time())
         while late and not enough() and loop.time() < until_s:
             remaining_s = until_s - loop.time()
-            _, late = await asyncio.wait(late, timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED)
+            _, late = await asyncio.wait(
+                late, timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED
+            )
         for task in tasks.keys() - late:
             task.result()
     finally:

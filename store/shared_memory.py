@@ -35,10 +35,10 @@ class SharedBuffer:
 
     async def send_put(self, link: Link, device: int) -> Frame | None:
         """Have a device store the stripe, or return None if it must use the socket."""
-        if not self._pool.reach(link):
+        if not self._pool.can_share_with(link):
             return None
         self._readers += 1  # Never decremented if no response arrives.
-        frame = await link.ask(wire.PUT_BLOB, device, self.head)
+        frame = await link.request(wire.PUT_BLOB, device, self.head)
         if frame.status != LOST:
             self._readers -= 1
         if frame.status == wire.NO_SHARED_MEMORY:
@@ -68,9 +68,9 @@ class SharedBufferPool:
         """Number of stripe buffers, in use or free."""
         return self._in_use + len(self._free)
 
-    def reach(self, link: Link) -> bool:
+    def can_share_with(self, link: Link) -> bool:
         """Return True if the link's peer is expected to have access to shared memory."""
-        return link.near and link.up and link.address not in self.unsupported
+        return link.is_local and link.up and link.address not in self.unsupported
 
     def acquire(
         self, put: wire.PutBlob, stripe: bytes, links: Iterable[Link]
@@ -82,7 +82,7 @@ class SharedBufferPool:
         """
         if len(stripe) < SHARED_BYTES_MIN or self._in_use >= BUFFERS_MAX:
             return None
-        if not any(self.reach(link) for link in links):
+        if not any(self.can_share_with(link) for link in links):
             return None
         memory = self._free.pop() if self._free else self._env.share_memory(STRIPE_BYTES)
         if memory is None:

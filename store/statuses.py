@@ -20,7 +20,7 @@ async def statuses_of(cluster: Cluster) -> list[wire.DeviceStatus]:
 async def _fetch_statuses(target: Target) -> list[wire.DeviceStatus]:
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            frame = await target.link.ask(wire.STATUS, target.device, b"")
+            frame = await target.link.request(wire.STATUS, target.device, b"")
     except TimeoutError:
         return []
     return wire.decode_status(frame.body) if frame.status == wire.OK else []

@@ -91,7 +91,7 @@ class _Touch:
 
     async def _touch_device(self, target: Target, blobs: list[bytes]) -> None:
         head = wire.encode(wire.TouchCall(blobs))
-        frame = await target.link.ask(wire.TOUCH, target.device, head)
+        frame = await target.link.request(wire.TOUCH, target.device, head)
         self._responded.add(target.device)
         if frame.status != wire.OK:
             return

@@ -7,15 +7,15 @@ from typing import Any
 
 from objectd import wire
 from store import names, version_order, versions
-from store.concurrent import each
-from store.containers import Containers, Handle
+from store.concurrent import map_concurrently
+from store.containers import ContainerHandle, Containers
 from store.decision import (
     stored_record,
 )
 from store.object_records import (
     register_of,
 )
-from store.ranges import Listed, ListedRow, Ranges
+from store.ranges import ListedPage, ListedRow, Ranges
 from store.record import (
     OBJECTS,
     ListQuery,
@@ -24,7 +24,7 @@ from store.record import (
     VersionRow,
     VersionSummary,
 )
-from store.register_types import Stored
+from store.register_types import StoredRecord
 from store.registers import Registers
 
 KEYS_PER_BATCH = 64  # Keys whose versions are read in one batch.
@@ -47,13 +47,13 @@ class VersionListing:
             where = ObjectName(account, container, query.marker)
             rows = await self._versions_of(where, after, reverse=query.reverse)
 
-        async def use(handle: Handle) -> Listed[VersionSummary]:
+        async def use(handle: ContainerHandle) -> ListedPage[VersionSummary]:
             stage = handle.record.stage
             return await self._ranges.page(
                 handle.range_id(OBJECTS), stage, query, VersionSummary, hidden=True
             )
 
-        listed = await self._containers.at_stage(account, container, use)
+        listed = await self._containers.with_handle(account, container, use)
         start = 0
         while start < len(listed.rows) and len(rows) <= query.limit:
             keys = _leading_keys(
@@ -68,7 +68,7 @@ class VersionListing:
                 key = ObjectName(account, container, row.name)
                 return await self._versions_of(key, None, reverse=query.reverse)
 
-            for key_rows in await each(keys, work, at_once=KEYS_IN_FLIGHT):
+            for key_rows in await map_concurrently(keys, work, at_once=KEYS_IN_FLIGHT):
                 rows += key_rows
         truncated = len(rows) > query.limit or listed.truncated
         # All listed keys were deleted meanwhile. An empty page would have no continuation marker.
@@ -82,10 +82,10 @@ class VersionListing:
     ) -> list[VersionRow]:
         """Return the listing rows of one key: all of them, or those after a version marker."""
 
-        async def use(handle: Handle) -> Stored:
+        async def use(handle: ContainerHandle) -> StoredRecord:
             return await self._registers.read(register_of(handle, where), inline=False)
 
-        stored = await self._containers.at_stage(where.account, where.container, use)
+        stored = await self._containers.with_handle(where.account, where.container, use)
         history = versions.history(stored_record(stored))
         if after is None:
             listed = history[::-1] if reverse else history

@@ -28,7 +28,7 @@ SUSPENDED = "suspended"
 NULL = b""
 ID_BYTES = 16
 LONG_BYTES = 4096  # Record size above which an older version moves to an overflow record.
-MANY = 1000  # With this many older versions, the limit is an eighth of LONG_BYTES.
+MANY_VERSIONS = 1000  # With this many older versions, the limit is an eighth of LONG_BYTES.
 SHORT_CHARS = 256  # Attributes up to this length stay in the main record.
 TAGS = "s3:tags"  # Tags always stay in the main record, because lifecycle rules read them.
 REMOVED = "\0"  # Marks a deleted long attribute that the overflow record still contains.
@@ -38,7 +38,7 @@ def history(record: ObjectRecord | None) -> list[ObjectRecord]:
     """Return all versions as separate records, newest first."""
     if record is None:
         return []
-    return [without_history(record), *names.older_of(record)]
+    return [without_history(record), *names.older_versions(record)]
 
 
 def without_history(record: ObjectRecord) -> ObjectRecord:
@@ -51,7 +51,7 @@ def without_history(record: ObjectRecord) -> ObjectRecord:
 
 def strip_overflow(record: ObjectRecord, name: str) -> ObjectRecord:
     """Return the record without the long fields that overflow record `name` holds."""
-    long = _long(record)
+    long = _long_attributes(record)
     short = {key: text for key, text in record.attributes.items() if key not in long}
     version_info = replace(record.versions or Versions(NULL), overflow=name)
     cleared = {"manifest": (), "parts": (), "shared": False, "borrowed": False}
@@ -60,7 +60,7 @@ def strip_overflow(record: ObjectRecord, name: str) -> ObjectRecord:
 
 def merge_overflow(version: ObjectRecord, overflow: ObjectRecord) -> ObjectRecord:
     """Merge a version with its overflow record. Later changes take precedence."""
-    attributes = _long(overflow) | version.attributes
+    attributes = _long_attributes(overflow) | version.attributes
     return replace(
         version,
         attributes={key: text for key, text in attributes.items() if text != REMOVED},
@@ -73,14 +73,14 @@ def merge_overflow(version: ObjectRecord, overflow: ObjectRecord) -> ObjectRecor
 
 def restrip_overflow(changed: ObjectRecord, overflow: ObjectRecord) -> ObjectRecord:
     """Strip a changed full version again, so that merging its overflow record restores it."""
-    long = _long(overflow)
+    long = _long_attributes(overflow)
     overrides = {key: text for key, text in changed.attributes.items() if long.get(key) != text}
     removed = dict.fromkeys(long.keys() - changed.attributes.keys(), REMOVED)
     cleared = {"manifest": (), "parts": (), "shared": False, "borrowed": False}
     return replace(changed, attributes=overrides | removed, **cleared)
 
 
-def _long(record: ObjectRecord) -> dict[str, str]:
+def _long_attributes(record: ObjectRecord) -> dict[str, str]:
     return {
         key: text
         for key, text in record.attributes.items()
@@ -88,7 +88,7 @@ def _long(record: ObjectRecord) -> dict[str, str]:
     }
 
 
-def joined(versions: Sequence[ObjectRecord]) -> ObjectRecord | None:
+def combine(versions: Sequence[ObjectRecord]) -> ObjectRecord | None:
     """Combine versions, newest first, into one record, or return None if empty."""
     if not versions:
         return None
@@ -115,7 +115,7 @@ def push_version(new: ObjectRecord, old: ObjectRecord | None, version_id: bytes)
         return replace(new, versions=Versions(version_id, marker))
     if version_id == NULL:
         others = [version for version in history(old) if version.version_id != NULL]
-        record = joined([replace(new, versions=Versions(NULL, marker)), *others])
+        record = combine([replace(new, versions=Versions(NULL, marker)), *others])
         assert record is not None
         return record
     before = old.versions or Versions(NULL)
@@ -133,20 +133,20 @@ def is_removed_by_expiry(expired: ObjectRecord, versioning: str) -> bool:
     return versioning != ENABLED and expired.version_id == NULL and not expired.is_marker
 
 
-def ended(record: ObjectRecord, now_us: int) -> ObjectRecord | None:
+def after_expiry(record: ObjectRecord, now_us: int) -> ObjectRecord | None:
     """Return the record that remains after the current null version expires.
 
     A delete marker keeps older versions from becoming current. Without older versions, the result
     is None.
     """
-    older = names.older_of(record)
+    older = names.older_versions(record)
     if not older:
         return None
     marker = Versions(record.version_id, marker=True)
-    return joined([ObjectRecord(now_us, 0, "", "", {}, (), 0, versions=marker), *older])
+    return combine([ObjectRecord(now_us, 0, "", "", {}, (), 0, versions=marker), *older])
 
 
-def changed(
+def update_version(
     record: ObjectRecord,
     matches: Callable[[ObjectRecord], bool],
     change: Callable[[ObjectRecord], ObjectRecord],
@@ -158,22 +158,22 @@ def changed(
     for number, version in enumerate(versions[1:], 1):
         if matches(version):
             versions[number] = change(version)
-            return joined(versions)
+            return combine(versions)
     return None
 
 
-def without(record: ObjectRecord, removed: ObjectRecord) -> ObjectRecord | None:
+def without_version(record: ObjectRecord, removed: ObjectRecord) -> ObjectRecord | None:
     """Return the record without the given version, or None if nothing remains."""
-    return joined(
+    return combine(
         [version for version in history(record) if version is not removed and version != removed]
     )
 
 
-def dropped(old: ObjectRecord, new: ObjectRecord | None) -> Iterable[ObjectRecord]:
+def dropped_versions(old: ObjectRecord, new: ObjectRecord | None) -> Iterable[ObjectRecord]:
     """Return the versions of `old` whose bodies `new` no longer references."""
     if old.versions is None and (new is None or new.versions is None):
         return () if new is not None and new.manifest == old.manifest else (old,)
-    if _has_all(old, new):
+    if _only_added_version(old, new):
         return ()
     remaining = history(new)
     manifests = {version.manifest for version in remaining}
@@ -188,13 +188,13 @@ def dropped(old: ObjectRecord, new: ObjectRecord | None) -> Iterable[ObjectRecor
 
 def unused_overflow_names(old: ObjectRecord, new: ObjectRecord | None) -> set[str]:
     """Return the names of overflow records that `old` uses and `new` does not."""
-    if old.versions is None or _has_all(old, new):
+    if old.versions is None or _only_added_version(old, new):
         return set()
     still_used = {version.overflow for version in history(new)}
     return {version.overflow for version in history(old)} - still_used
 
 
-def _has_all(old: ObjectRecord, new: ObjectRecord | None) -> bool:
+def _only_added_version(old: ObjectRecord, new: ObjectRecord | None) -> bool:
     """Return True if `new` only added a version to `old`."""
     before = 0 if old.versions is None else old.versions.older_count
     return new is not None and new.versions is not None and new.versions.older_count == before + 1

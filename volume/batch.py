@@ -14,7 +14,7 @@ import numpy as np
 
 from volume.block_address import DATA_BLOCKS_MAX, HOLE
 from volume.contract import BLOCK_BYTES
-from volume.entry import DATA, RUNS_MAX, Entry, Written
+from volume.entry import DATA, RUNS_MAX, Entry, EntryRun
 
 ZERO_RUNS_MAX = RUNS_MAX - DATA_BLOCKS_MAX
 COUNT_MAX = (1 << 32) - 1
@@ -103,26 +103,26 @@ class Batch:
                 return
         self.zeros.append((block, count))
 
-    def zeroed(self, block: int) -> bool:
+    def is_zeroed(self, block: int) -> bool:
         """Return True if the batch zeroes this block."""
         return any(low <= block < low + size for low, size in self.zeros)
 
-    def runs(self) -> list[Written]:
+    def runs(self) -> list[EntryRun]:
         """Return the runs that the log entry will record."""
-        written: list[Written] = []
+        written: list[EntryRun] = []
         # For a few slots, a plain loop is faster than numpy.
         if len(self.slots) <= FEW_SLOTS:
             for block, slot in self.slots.items():
                 if written and sum(written[-1][:2]) == block:
                     first, length, offset = written[-1][:3]
-                    written[-1] = Written(first, length + 1, offset)
+                    written[-1] = EntryRun(first, length + 1, offset)
                 else:
-                    written.append(Written(block, 1, slot))
+                    written.append(EntryRun(block, 1, slot))
         else:
             blocks = np.fromiter(self.slots, np.int64, len(self.slots))
             cuts = [0, *(np.flatnonzero(np.diff(blocks) != 1) + 1).tolist(), len(blocks)]
-            written = [Written(int(blocks[low]), high - low, low) for low, high in pairwise(cuts)]
-        return written + [Written(low, size, HOLE) for low, size in self.zeros]
+            written = [EntryRun(int(blocks[low]), high - low, low) for low, high in pairwise(cuts)]
+        return written + [EntryRun(low, size, HOLE) for low, size in self.zeros]
 
     def entry(self, branch: str, sequence: int, time_us: int, size: int) -> Entry:
         """Build the log entry for this batch."""
@@ -137,7 +137,7 @@ def _should_avoid_copy(data: memoryview) -> bool:
     )
 
 
-def cut_zeros(block: int, data: memoryview) -> list[tuple[int, int, bool]]:
+def split_zero_runs(block: int, data: memoryview) -> list[tuple[int, int, bool]]:
     """Split whole blocks into (block, count, is_zero) runs.
 
     Zero runs consist of aligned all-zero groups of ZERO_RUN_BLOCKS blocks, which need not be
@@ -169,7 +169,7 @@ def overlay(
         return [(block, count)]
     missing: list[tuple[int, int]] = []
     for number in range(block, block + count):
-        if _copy(touching, number, target, (number - block) * BLOCK_BYTES):
+        if _copy_block(touching, number, target, (number - block) * BLOCK_BYTES):
             continue
         if missing and missing[-1][0] + missing[-1][1] == number:
             missing[-1] = (missing[-1][0], missing[-1][1] + 1)
@@ -188,13 +188,13 @@ def touches(batch: Batch, block: int, count: int) -> bool:
     return any(block <= number < block + count for number in slots)
 
 
-def _copy(newest_first: Sequence[Batch], block: int, target: memoryview, at: int) -> bool:
+def _copy_block(newest_first: Sequence[Batch], block: int, target: memoryview, at: int) -> bool:
     for batch in newest_first:
         slot = batch.slots.get(block)
         if slot is not None:
             data = batch.data[slot * BLOCK_BYTES : (slot + 1) * BLOCK_BYTES]
             target[at : at + BLOCK_BYTES] = data
             return True
-        if batch.zeros and batch.zeroed(block):
+        if batch.zeros and batch.is_zeroed(block):
             return True
     return False

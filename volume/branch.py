@@ -15,7 +15,7 @@ import msgspec
 from core.errors import Bug
 
 
-class Row(msgspec.Struct, array_like=True, frozen=True):
+class BranchRow(msgspec.Struct, array_like=True, frozen=True):
     """A branch table row: entries from `first` on are in `volume` on `branch`."""
 
     first: int
@@ -26,23 +26,23 @@ class Row(msgspec.Struct, array_like=True, frozen=True):
 class BranchTable:
     """The rows of a log's branches, ordered by first sequence number."""
 
-    def __init__(self, rows: Sequence[Row]) -> None:
+    def __init__(self, rows: Sequence[BranchRow]) -> None:
         self._rows = list(rows)
         self._firsts = [row.first for row in rows]
         if not rows or self._firsts != sorted(set(self._firsts)):
             raise Bug("BadBranches", "the branches of a log are not in order")
 
     @property
-    def rows(self) -> tuple[Row, ...]:
+    def rows(self) -> tuple[BranchRow, ...]:
         """All rows, in order."""
         return tuple(self._rows)
 
     @property
-    def last(self) -> Row:
+    def last(self) -> BranchRow:
         """The row of the branch on which the log continues."""
         return self._rows[-1]
 
-    def row(self, sequence: int) -> Row:
+    def row(self, sequence: int) -> BranchRow:
         """Return the row that contains an entry."""
         at = bisect_right(self._firsts, sequence) - 1
         if at < 0:
@@ -64,17 +64,17 @@ class BranchTable:
             for row, after in pairwise(self._rows)
         )
 
-    def until(self, position: int) -> tuple[Row, ...]:
+    def until(self, position: int) -> tuple[BranchRow, ...]:
         """Return the rows that contain entries up to `position`."""
         return tuple(row for row in self._rows if row.first <= position)
 
-    def extended(self, row: Row) -> BranchTable:
+    def extended(self, row: BranchRow) -> BranchTable:
         """Return the table with a new branch appended, replacing an empty last branch."""
         earlier = [existing for existing in self._rows if existing.first < row.first]
         return BranchTable([*earlier, row])
 
 
-def entry_name(row: Row, sequence: int) -> str:
+def entry_name(row: BranchRow, sequence: int) -> str:
     """Return the object name of a log entry, relative to its volume."""
     return f"log/{row.branch}/{sequence:012x}"
 

@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 
 from core.errors import Corrupt
 from volume.entry import Entry, decode_footer
-from volume.state import Part
+from volume.state import CheckpointPart
 
 _TRAILER = struct.Struct("<4sIQ")
 TRAILER_BYTES = _TRAILER.size
@@ -33,7 +33,7 @@ LEAF_ROW = np.dtype([("leaf", "<u4"), ("part", "<u4"), ("start", "<u8"), ("lengt
 class LeafAddress(NamedTuple):
     """The location of a stored leaf."""
 
-    part: Part
+    part: CheckpointPart
     start: int
     length: int
 
@@ -45,26 +45,28 @@ class Root(msgspec.Struct, array_like=True, frozen=True):
     size: int
     time_us: int
     leaf_blocks: int
-    parts: tuple[Part, ...]
+    parts: tuple[CheckpointPart, ...]
     leaves: bytes  # Packed LEAF_ROW rows.
     ledger: bytes
 
     def leaf_addresses(self) -> dict[int, LeafAddress]:
         """Return the location of every leaf, or raise Corrupt if the root is invalid."""
         if len(self.leaves) % LEAF_ROW.itemsize:
-            raise _bad("has a truncated row")
+            raise _corrupt("has a truncated row")
         rows: NDArray[np.void] = np.frombuffer(self.leaves, LEAF_ROW)
         locations = {}
         for leaf, part, start, length in rows.tolist():
             if part >= len(self.parts):
-                raise _bad("references a missing part")
+                raise _corrupt("references a missing part")
             locations[leaf] = LeafAddress(self.parts[part], start, length)
         return locations
 
 
-def pack_leaf_addresses(addresses: Mapping[int, LeafAddress]) -> tuple[tuple[Part, ...], bytes]:
+def pack_leaf_addresses(
+    addresses: Mapping[int, LeafAddress],
+) -> tuple[tuple[CheckpointPart, ...], bytes]:
     """Pack leaf locations as a tuple of parts and rows that index into it."""
-    numbers: dict[Part, int] = {}
+    numbers: dict[CheckpointPart, int] = {}
     rows = [
         (leaf, numbers.setdefault(at.part, len(numbers)), at.start, at.length)
         for leaf, at in sorted(addresses.items())
@@ -85,10 +87,10 @@ def root_bytes(tail: bytes | memoryview) -> int:
         Corrupt: The trailer is invalid (BadCheckpoint).
     """
     if len(tail) < _TRAILER.size:
-        raise _bad("is truncated")
+        raise _corrupt("is truncated")
     magic, length, _ = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
     if magic != BASE:
-        raise _bad("is not a base checkpoint")
+        raise _corrupt("is not a base checkpoint")
     return int(length) + _TRAILER.size
 
 
@@ -101,17 +103,17 @@ def decode_root(tail: bytes | memoryview) -> Root:
     try:
         return _decoder.decode(raw)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise _bad(f"cannot be decoded: {error}") from None
+        raise _corrupt(f"cannot be decoded: {error}") from None
 
 
 def _verified(tail: bytes | memoryview, expected_magic: bytes) -> bytes:
     if len(tail) < _TRAILER.size:
-        raise _bad("is truncated")
+        raise _corrupt("is truncated")
     magic, length, digest = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
     end = len(tail) - _TRAILER.size
     raw = bytes(tail[max(0, end - length) : end])
     if magic != expected_magic or len(raw) != length or xxhash.xxh3_64_intdigest(raw) != digest:
-        raise _bad("failed verification")
+        raise _corrupt("failed verification")
     return raw
 
 
@@ -131,13 +133,13 @@ def decode_delta(raw: bytes | memoryview) -> Iterator[Entry]:
     at = 0
     while at < len(body):
         if at + 4 > len(body):
-            raise _bad("has a truncated entry")
+            raise _corrupt("has a truncated entry")
         (length,) = struct.unpack_from("<I", body, at)
         if not length or at + 4 + length > len(body):
-            raise _bad("has a truncated entry")
+            raise _corrupt("has a truncated entry")
         yield decode_footer(memoryview(body)[at + 4 : at + 4 + length])
         at += 4 + length
 
 
-def _bad(problem: str) -> Corrupt:
+def _corrupt(problem: str) -> Corrupt:
     return Corrupt("BadCheckpoint", f"a checkpoint {problem}")

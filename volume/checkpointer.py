@@ -7,7 +7,7 @@ from volume.context import VolumeContext
 from volume.entry import Entry, encode_footer
 from volume.log_state import Progress
 from volume.recovery import Recovered
-from volume.state import Checkpoint, Part
+from volume.state import Checkpoint, CheckpointPart
 
 MAP_PREFIX = "map/"
 MARK = "map"
@@ -60,10 +60,10 @@ class Checkpointer:
         too_many_parts = len(self.last.parts) > tuning.parts_max
         return runs > limit or too_many_parts or leaf_bytes <= LEAF_BYTES_FOR_RUN * runs
 
-    def _part(self, position: int) -> Part:
+    def _new_part(self, position: int) -> CheckpointPart:
         """Return a new, unique part name."""
         suffix = self._context.env.random_bytes(4).hex()
-        return Part(self._volume, f"{MAP_PREFIX}{position:012x}-{suffix}")
+        return CheckpointPart(self._volume, f"{MAP_PREFIX}{position:012x}-{suffix}")
 
     async def _store_base(self) -> Checkpoint:
         """Store the changed leaves and a root that indexes all leaves."""
@@ -74,7 +74,7 @@ class Checkpointer:
             >= self._context.tuning.parts_max // 2
         ):
             extents.dirty = set(extents.leaves)
-        part = self._part(progress.position)
+        part = self._new_part(progress.position)
         addresses, raws, at = dict(self._leaves), [], 0
         for number in sorted(extents.dirty):
             raw = extents.leaves[number].encode()
@@ -101,7 +101,7 @@ class Checkpointer:
             tail = []
         tail += [encode_footer(entry) for entry in fresh]
         position = fresh[-1].sequence
-        part = self._part(position)
+        part = self._new_part(position)
         await self._context.objects.add(part.volume, part.name, encode_delta(tail), MARK)
         self._base_runs += sum(len(entry.runs) for entry in fresh)
         self._tail = tail

@@ -8,7 +8,7 @@ from core.env import Env
 from volume.keys import KeyStore
 from volume.objects import Objects
 from volume.recovery import Recovery
-from volume.state_store import States
+from volume.state_store import StateStore
 from volume.tuning import Tuning
 
 
@@ -18,11 +18,11 @@ class VolumeContext(NamedTuple):
     env: Env
     objects: Objects
     recovery: Recovery
-    states: States
+    states: StateStore
     keys: KeyStore
     tuning: Tuning
 
 
 def create_context(env: Env, objects: Objects, keys: KeyStore, tuning: Tuning) -> VolumeContext:
     """Build a VolumeContext."""
-    return VolumeContext(env, objects, Recovery(objects, tuning), States(objects), keys, tuning)
+    return VolumeContext(env, objects, Recovery(objects, tuning), StateStore(objects), keys, tuning)

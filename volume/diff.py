@@ -101,7 +101,7 @@ class _Comparison:
         if not run.data:
             return [0] * run.length
         number = run.object_number
-        if not log.progress.ledger.moved(number):
+        if not log.progress.ledger.is_moved(number):
             return [number] * run.length
         entry = self._entries.get(number)
         if entry is None:

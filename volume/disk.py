@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from core.errors import Conflict, Corrupt, NotFound, Refused
 from volume.block_address import NEVER
-from volume.branch import Row
+from volume.branch import BranchRow
 from volume.cipher import BlockCipher
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Extent, Fenced, Journal, WriteAcceptance, WriteCallback
@@ -15,14 +15,14 @@ from volume.entry import Entry
 from volume.log import Log
 from volume.maintenance import Maintenance
 from volume.naming import check_range, check_size
-from volume.read_view import Window
+from volume.read_view import ReadView
 from volume.reader import Reader
 from volume.recovery import Recovered
-from volume.state import State, grown
+from volume.state import VolumeState, with_size
 from volume.writer import Writer
 
-CONFIRMED_S = 0.25  # How long reads may rely on the last ownership check.
-UNNOTICED_S = 0.3  # Wait after a takeover, until any reader's ownership check has expired.
+OWNERSHIP_CACHE_S = 0.25  # How long reads may rely on the last ownership check.
+TAKEOVER_WAIT_S = 0.3  # Wait after a takeover, until any reader's ownership check has expired.
 
 
 def blocks_of(offset: int, length: int) -> tuple[int, int]:
@@ -31,11 +31,13 @@ def blocks_of(offset: int, length: int) -> tuple[int, int]:
     return first, -(-(offset + length) // BLOCK_BYTES) - first
 
 
-def window_of(context: VolumeContext, recovered: Recovered, cipher: BlockCipher | None) -> Window:
-    """Build the `Window` that reads a recovered log."""
+def create_read_view(
+    context: VolumeContext, recovered: Recovered, cipher: BlockCipher | None
+) -> ReadView:
+    """Build the `ReadView` that reads a recovered log."""
     tuning = context.tuning
     reader = Reader(context.objects, cache_bytes=tuning.cache_bytes, pieces_max=tuning.pieces_max)
-    return Window(
+    return ReadView(
         recovered.progress,
         recovered.table,
         reader,
@@ -44,10 +46,10 @@ def window_of(context: VolumeContext, recovered: Recovered, cipher: BlockCipher 
     )
 
 
-class Differences:
+class ChangeTracker:
     """Finder of the blocks that clients changed after a log position."""
 
-    def __init__(self, context: VolumeContext, window: Window, state: State) -> None:
+    def __init__(self, context: VolumeContext, window: ReadView, state: VolumeState) -> None:
         self._context = context
         self._window = window
         self._reverts = state.reverts
@@ -61,15 +63,15 @@ class Differences:
         for run in self._window.progress.map.runs(first, count):
             number = run.object_number
             if run.address == NEVER or number <= since:
-                _join(extents, run.block, run.length, data=check_all)
-            elif not self._window.progress.ledger.moved(number):
-                _join(extents, run.block, run.length, data=True)
+                _append_extent(extents, run.block, run.length, data=check_all)
+            elif not self._window.progress.ledger.is_moved(number):
+                _append_extent(extents, run.block, run.length, data=True)
             else:
                 for block in range(run.length):
                     at = run.offset + block
                     newer = check_all or await self._origin(number, at) > since
-                    _join(extents, run.block + block, 1, data=newer)
-        return cut(extents, offset, length)
+                    _append_extent(extents, run.block + block, 1, data=newer)
+        return clip_extents(extents, offset, length)
 
     async def _origin(self, number: int, offset: int) -> int:
         """Return the entry in which a client wrote the block that the collector moved."""
@@ -87,7 +89,7 @@ class Differences:
         return number
 
 
-def _join(extents: list[Extent], block: int, count: int, *, data: bool) -> None:
+def _append_extent(extents: list[Extent], block: int, count: int, *, data: bool) -> None:
     """Append blocks to a list of extents, merging with the last one if alike."""
     start, length = block * BLOCK_BYTES, count * BLOCK_BYTES
     if extents and extents[-1].data == data:
@@ -96,7 +98,7 @@ def _join(extents: list[Extent], block: int, count: int, *, data: bool) -> None:
         extents.append(Extent(start, length, data))
 
 
-def cut(extents: list[Extent], offset: int, length: int) -> list[Extent]:
+def clip_extents(extents: list[Extent], offset: int, length: int) -> list[Extent]:
     """Clip block-aligned extents to a byte range."""
     result = []
     for extent in extents:
@@ -107,12 +109,12 @@ def cut(extents: list[Extent], offset: int, length: int) -> list[Extent]:
     return result
 
 
-def holes(window: Window, offset: int, length: int) -> list[Extent]:
+def allocation_extents(window: ReadView, offset: int, length: int) -> list[Extent]:
     """Return the data and hole extents of a range, as `Disk.extents` does."""
     extents: list[Extent] = []
     for run in window.progress.map.runs(*blocks_of(offset, length)):
-        _join(extents, run.block, run.length, data=run.data)
-    return cut(extents, offset, length)
+        _append_extent(extents, run.block, run.length, data=run.data)
+    return clip_extents(extents, offset, length)
 
 
 class ViewDisk:
@@ -121,15 +123,15 @@ class ViewDisk:
     def __init__(
         self,
         context: VolumeContext,
-        window: Window,
-        state: State,
+        window: ReadView,
+        state: VolumeState,
         size: int,
         release: Callable[[], Awaitable[None]] | None,
     ) -> None:
         self._window = window
         self._size = size
         self._release = release
-        self._differences = Differences(context, window, state)
+        self._differences = ChangeTracker(context, window, state)
 
     @property
     def size(self) -> int:
@@ -140,8 +142,8 @@ class ViewDisk:
         return True
 
     @property
-    def window(self) -> Window:
-        """The `Window` used for reading."""
+    def window(self) -> ReadView:
+        """The `ReadView` used for reading."""
         return self._window
 
     async def read(self, offset: int, length: int) -> bytes | memoryview:
@@ -151,7 +153,7 @@ class ViewDisk:
         first, count = blocks_of(offset, length)
         data = bytearray(count * BLOCK_BYTES)
         await self._window.read([(first, count)], memoryview(data), first)
-        self._window.follow(first, count, -(-self._size // BLOCK_BYTES))
+        self._window.read_ahead(first, count, -(-self._size // BLOCK_BYTES))
         skip = offset - first * BLOCK_BYTES
         return bytes(memoryview(data)[skip : skip + length])
 
@@ -182,11 +184,11 @@ class ViewDisk:
 
     def is_hole(self, offset: int, length: int) -> bool:
         check_range(self._size, offset, length)
-        return not self._window.progress.map.stores(*blocks_of(offset, length))
+        return not self._window.progress.map.has_data(*blocks_of(offset, length))
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
         check_range(self._size, offset, length)
-        return holes(self._window, offset, length)
+        return allocation_extents(self._window, offset, length)
 
     async def changed(self, since: int, offset: int, length: int) -> list[Extent]:
         check_range(self._size, offset, length)
@@ -208,21 +210,21 @@ class LogDisk:
     def __init__(
         self,
         context: VolumeContext,
-        row: Row,
-        state: State,
+        row: BranchRow,
+        state: VolumeState,
         recovered: Recovered,
         cipher: BlockCipher | None,
     ) -> None:
         self._context = context
         self.volume_id = row.volume
         self._row = row
-        self.upkeep: Maintenance
-        self._window = window_of(context, recovered, cipher)
+        self.maintenance: Maintenance
+        self._window = create_read_view(context, recovered, cipher)
         self._writer = Writer(context, row, self._window, size=state.size, noted=self._on_committed)
-        self.upkeep = Maintenance(
+        self.maintenance = Maintenance(
             context, row, recovered, state, self._writer.log, self._window.reader
         )
-        self._differences = Differences(context, self._window, state)
+        self._differences = ChangeTracker(context, self._window, state)
         self._confirmed_s = asyncio.get_running_loop().time()
         self._confirming: asyncio.Task[None] | None = None
         self._closed = False
@@ -236,12 +238,12 @@ class LogDisk:
         return False
 
     @property
-    def window(self) -> Window:
-        """The `Window` used for reading."""
+    def window(self) -> ReadView:
+        """The `ReadView` used for reading."""
         return self._window
 
     def _on_committed(self, entry: Entry) -> None:
-        self.upkeep.on_committed(entry)
+        self.maintenance.on_committed(entry)
 
     @property
     def log(self) -> Log:
@@ -250,7 +252,7 @@ class LogDisk:
 
     async def read(self, offset: int, length: int) -> bytes | memoryview:
         self._writer.log.check()
-        if asyncio.get_running_loop().time() >= self._confirmed_s + CONFIRMED_S:
+        if asyncio.get_running_loop().time() >= self._confirmed_s + OWNERSHIP_CACHE_S:
             await self._confirm()
         check_range(self.size, offset, length)
         if not length:
@@ -261,7 +263,7 @@ class LogDisk:
         except Corrupt:
             await self._check_ownership()
             raise
-        self._window.follow(first, count, -(-self.size // BLOCK_BYTES))
+        self._window.read_ahead(first, count, -(-self.size // BLOCK_BYTES))
         skip = offset - first * BLOCK_BYTES
         return data[skip : skip + length]
 
@@ -368,14 +370,15 @@ class LogDisk:
         check_range(self.size, offset, length)
         first, count = blocks_of(offset, length)
         return not (
-            self._writer.gathers(first, count) or self._window.progress.map.stores(first, count)
+            self._writer.is_buffered(first, count)
+            or self._window.progress.map.has_data(first, count)
         )
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
         """Flush buffered writes, then return the data and hole extents."""
         check_range(self.size, offset, length)
         await self._flush_and_apply()
-        return holes(self._window, offset, length)
+        return allocation_extents(self._window, offset, length)
 
     async def changed(self, since: int, offset: int, length: int) -> list[Extent]:
         """Flush buffered writes, then return the changed extents."""
@@ -397,7 +400,7 @@ class LogDisk:
                 "bytes",
             )
         self._writer.log.check()
-        await self._context.states.change(self.volume_id, lambda state: grown(state, size))
+        await self._context.states.change(self.volume_id, lambda state: with_size(state, size))
         self._writer.size = max(self._writer.size, size)
 
     async def hold(self) -> None:
@@ -413,12 +416,12 @@ class LogDisk:
             return
         try:
             await self._flush_and_apply()
-            await self.upkeep.stop()
-            await self.upkeep.release_dead_data()
+            await self.maintenance.stop()
+            await self.maintenance.release_dead_data()
         finally:
             self.abandon()
 
     def abandon(self) -> None:
         self._closed = True
-        self.upkeep.cancel()
+        self.maintenance.cancel()
         self._writer.close()

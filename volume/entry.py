@@ -37,7 +37,7 @@ _TRAILER = struct.Struct("<IQ")
 FOOTER_BYTES_MAX = _HEAD.size + RUNS_MAX * _MOVE.size + BRANCH_BYTES + _TRAILER.size
 
 
-class Written(NamedTuple):
+class EntryRun(NamedTuple):
     """A run in a log entry.
 
     `offset` is its first block in the entry's data, or HOLE. In a MOVE, `source` is the address
@@ -63,7 +63,7 @@ class Entry(NamedTuple):
     time_us: int
     size: int
     blocks: int = 0
-    runs: Sequence[Written] = ()
+    runs: Sequence[EntryRun] = ()
     successor: str = ""
 
 
@@ -102,10 +102,10 @@ def footer_bytes(tail: bytes | memoryview) -> int:
         Corrupt: The trailer is truncated or invalid.
     """
     if len(tail) < _TRAILER.size:
-        raise _bad("is truncated")
+        raise _corrupt("is truncated")
     length, _ = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
     if length + _TRAILER.size > FOOTER_BYTES_MAX:
-        raise _bad("has a footer that is too long")
+        raise _corrupt("has a footer that is too long")
     return int(length) + _TRAILER.size
 
 
@@ -115,46 +115,46 @@ def decode_footer(tail: bytes | memoryview) -> Entry:
     footer = bytes(tail[max(0, len(tail) - total_bytes) : len(tail) - _TRAILER.size])
     length, digest = _TRAILER.unpack_from(tail, len(tail) - _TRAILER.size)
     if len(footer) != length or xxhash.xxh3_64_intdigest(footer) != digest:
-        raise _bad("failed verification")
+        raise _corrupt("failed verification")
     if length < _HEAD.size:
-        raise _bad("is truncated")
+        raise _corrupt("is truncated")
     fields = _HEAD.unpack_from(footer)
     magic, kind, version, _, sequence, time_us, size, blocks, count, branch = fields
     if magic != MAGIC or version != VERSION or kind not in {DATA, MOVE, END}:
-        raise _bad("has an unknown format or type")
+        raise _corrupt("has an unknown format or type")
     if blocks > DATA_BLOCKS_MAX or count > RUNS_MAX or size > SIZE_MAX:
-        raise _bad("exceeds the size limits")
+        raise _corrupt("exceeds the size limits")
     if not 0 < sequence <= SEQUENCE_MAX:
-        raise _bad("has an invalid sequence number")
+        raise _corrupt("has an invalid sequence number")
     rest = footer[_HEAD.size :]
     successor = ""
     if kind == END:
-        successor, rest = _branch(rest[-BRANCH_BYTES:]), rest[:-BRANCH_BYTES]
+        successor, rest = _decode_branch(rest[-BRANCH_BYTES:]), rest[:-BRANCH_BYTES]
     run_format = _MOVE if kind == MOVE else _RUN
     if len(rest) != count * run_format.size:
-        raise _bad("has a run count that does not match its header")
-    runs = [Written(*fields) for fields in run_format.iter_unpack(rest)]
+        raise _corrupt("has a run count that does not match its header")
+    runs = [EntryRun(*fields) for fields in run_format.iter_unpack(rest)]
     _check_runs(runs, blocks)
-    return Entry(kind, _branch(branch), sequence, time_us, size, blocks, runs, successor)
+    return Entry(kind, _decode_branch(branch), sequence, time_us, size, blocks, runs, successor)
 
 
-def _check_runs(runs: Sequence[Written], blocks: int) -> None:
+def _check_runs(runs: Sequence[EntryRun], blocks: int) -> None:
     for run in runs:
         if not run.length or run.block + run.length > BLOCKS_MAX:
-            raise _bad("has a run beyond the maximum volume size")
+            raise _corrupt("has a run beyond the maximum volume size")
         if run.offset != HOLE and run.offset + run.length > blocks:
-            raise _bad("has a run outside of its data")
+            raise _corrupt("has a run outside of its data")
 
 
-def _branch(raw: bytes) -> str:
+def _decode_branch(raw: bytes) -> str:
     try:
         text = raw.decode("ascii")
     except UnicodeDecodeError:
-        raise _bad("has an invalid branch ID") from None
+        raise _corrupt("has an invalid branch ID") from None
     if len(text) != BRANCH_BYTES or not all(char in "0123456789abcdef" for char in text):
-        raise _bad("has an invalid branch ID")
+        raise _corrupt("has an invalid branch ID")
     return text
 
 
-def _bad(problem: str) -> Corrupt:
+def _corrupt(problem: str) -> Corrupt:
     return Corrupt("BadEntry", f"a log entry {problem}")

@@ -40,20 +40,20 @@ class ExtentMap:
         """Return the address of each block of a short run."""
         parts = [
             np.zeros(number, np.uint64) if leaf is None else leaf.addresses(low, low + number)
-            for leaf, low, number, _ in self._cut(block, count)
+            for leaf, low, number, _ in self._split(block, count)
         ]
         return parts[0] if len(parts) == 1 else np.concatenate(parts)
 
-    def stores(self, block: int, count: int) -> bool:
+    def has_data(self, block: int, count: int) -> bool:
         """Return True if any block of the run holds data."""
         if count == 1:  # A numpy call costs more than a whole small read.
             return holds_data(self.address(block))
         return any(
             leaf is not None and bool(data_mask(leaf.addresses(low, low + size)).any())
-            for leaf, low, size, _ in self._cut_sparse(block, count)
+            for leaf, low, size, _ in self._split_sparse(block, count)
         )
 
-    def _cut(self, block: int, count: int) -> Iterator[tuple[Leaf | None, int, int, int]]:
+    def _split(self, block: int, count: int) -> Iterator[tuple[Leaf | None, int, int, int]]:
         """Yield (leaf, first block in it, block count, leaf number) to cover a run."""
         end = block + count
         while block < end:
@@ -65,7 +65,7 @@ class ExtentMap:
     def runs(self, block: int, count: int) -> Iterator[Run]:
         """Yield the merged runs of a range in order, expanding one leaf at a time."""
         last: Run | None = None
-        for leaf, low, size, number in self._cut_sparse(block, count):
+        for leaf, low, size, number in self._split_sparse(block, count):
             first = number * self.leaf_blocks + low
             if leaf is None:
                 leaf_runs = [Run(first, size, NEVER)]
@@ -82,10 +82,10 @@ class ExtentMap:
         if last is not None:
             yield last
 
-    def _cut_sparse(self, block: int, count: int) -> Iterator[tuple[Leaf | None, int, int, int]]:
-        """Act like `_cut`, but merge leafless spans if spans outnumber the leaves."""
+    def _split_sparse(self, block: int, count: int) -> Iterator[tuple[Leaf | None, int, int, int]]:
+        """Act like `_split`, but merge leafless spans if spans outnumber the leaves."""
         if count // self.leaf_blocks <= len(self.leaves) + 1:
-            yield from self._cut(block, count)
+            yield from self._split(block, count)
             return
         at, end = block, block + count
         for number in sorted(self.leaves):
@@ -106,22 +106,22 @@ class ExtentMap:
         if count == 1:
             return self._assign_block(block, address)
         displaced: Displaced = {}
-        split = self._cut if holds_data(address) else self._cut_sparse
+        split = self._split if holds_data(address) else self._split_sparse
         for leaf, low, size, number in list(split(block, count)):
             if leaf is None:
                 if holds_data(address):
-                    self._begin(number, low, size, address).assign(low, size, address)
+                    self._create_leaf(number, low, size, address).assign(low, size, address)
             else:
                 count_objects(leaf.addresses(low, low + size), 1, displaced)
                 clears_leaf = size == self.leaf_blocks and not holds_data(address)
-                target_leaf = self._begin(number, low, size, address) if clears_leaf else leaf
+                target_leaf = self._create_leaf(number, low, size, address) if clears_leaf else leaf
                 target_leaf.assign(low, size, address)
                 self.dirty.add(number)
             if holds_data(address):
                 address += size
         return displaced
 
-    def _begin(self, number: int, low: int, size: int, address: int) -> Leaf:
+    def _create_leaf(self, number: int, low: int, size: int, address: int) -> Leaf:
         leaf = self.leaves[number] = Leaf.for_run(self.leaf_blocks, low, size, address)
         self.dirty.add(number)
         return leaf
@@ -131,14 +131,14 @@ class ExtentMap:
         leaf = self.leaves.get(number)
         if leaf is None:
             if holds_data(address):
-                self._begin(number, low, 1, address).assign(low, 1, address)
+                self._create_leaf(number, low, 1, address).assign(low, 1, address)
             return {}
         old = leaf.address(low)
         leaf.assign(low, 1, address)
         self.dirty.add(number)
         return {old >> OFFSET_BITS: 1} if holds_data(old) else {}
 
-    def live(self) -> Displaced:
+    def live_counts(self) -> Displaced:
         """Return the number of mapped blocks of each log object."""
         counts: Displaced = {}
         leaves = list(self.leaves.values())

@@ -13,11 +13,11 @@ from typing import NamedTuple
 from core.errors import Conflict, UnknownOutcome
 from volume.context import VolumeContext
 from volume.log_tail import LogEnd, find_end
-from volume.state import SNAPSHOT, Pin, State, changed, with_pin, without_pin
+from volume.state import SNAPSHOT, Pin, VolumeState, next_state, with_pin, without_pin
 
 TRIES = 40
 
-Load = Callable[[str], Awaitable[State]]
+Load = Callable[[str], Awaitable[VolumeState]]
 
 
 class Member(NamedTuple):
@@ -28,11 +28,13 @@ class Member(NamedTuple):
 
 
 class _Observation(NamedTuple):
-    state: State
+    state: VolumeState
     end: LogEnd
 
 
-async def cut(context: VolumeContext, members: Sequence[Member], load: Load) -> list[Pin]:
+async def snapshot_group_pins(
+    context: VolumeContext, members: Sequence[Member], load: Load
+) -> list[Pin]:
     """Snapshot all members at one instant and return their pins in order.
 
     Raises:
@@ -44,7 +46,7 @@ async def cut(context: VolumeContext, members: Sequence[Member], load: Load) -> 
             return [pin for pin in pins if pin is not None]
         for member, pin in zip(members, pins, strict=True):
             if pin is not None:
-                await _drop(context, member)
+                await _unpin(context, member)
         before = [await _observe(context, member, load) for member in members]
         after = [await _observe(context, member, load) for member in members]
         if [observation.end.position for observation in before] != [
@@ -68,7 +70,7 @@ async def _observe(context: VolumeContext, member: Member, load: Load) -> _Obser
     return _Observation(state, await find_end(context, state))
 
 
-async def _drop(context: VolumeContext, member: Member) -> None:
+async def _unpin(context: VolumeContext, member: Member) -> None:
     await context.states.change(
         member.volume, lambda state: without_pin(state, SNAPSHOT, member.snapshot)
     )
@@ -79,7 +81,7 @@ async def _pin(context: VolumeContext, member: Member, observation: _Observation
     old, end = observation
     now_us = context.env.wall_us()
 
-    def change(state: State) -> State:
+    def change(state: VolumeState) -> VolumeState:
         existing = state.pin(SNAPSHOT, member.snapshot)
         if existing is not None and existing.position == end.position:
             return state
@@ -87,6 +89,6 @@ async def _pin(context: VolumeContext, member: Member, observation: _Observation
         if existing is not None or not same or state.deleted:
             raise Conflict("Passed", f"volume {member.volume} changed during the group snapshot")
         pin = Pin(SNAPSHOT, member.snapshot, end.position, state.size, now_us, state.newest)
-        return changed(with_pin(state, pin), rows=end.table.rows)
+        return next_state(with_pin(state, pin), rows=end.table.rows)
 
     return (await context.states.change(member.volume, change)).snapshot(member.snapshot)

@@ -20,7 +20,7 @@ from cryptography.exceptions import InvalidTag
 
 from core.auth import keyring as keys
 from core.auth.keyring import Keyring
-from core.auth.token import NONCE_BYTES, PRINT_BYTES
+from core.auth.token import FINGERPRINT_BYTES, NONCE_BYTES
 from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, Refused
 from volume.cipher import KEY_BYTES
@@ -80,7 +80,7 @@ class MemoryKeys:
     def _record(self, key_id: str) -> _KeyRecord:
         record = self._keys.get(key_id)
         if record is None:
-            raise _absent(key_id)
+            raise _no_such_key(key_id)
         return record
 
     async def share(self, key_id: str, user: str) -> None:
@@ -116,41 +116,43 @@ class StoreKeys:
             Corrupt: The stored key fails verification.
         """
         try:
-            piece = await self._objects.find(CONTAINER, _checked(key_id))
+            piece = await self._objects.find(CONTAINER, _validate_id(key_id))
         except NotFound:
-            raise _absent(key_id) from None
-        record = self._opened(key_id, bytes(piece.inline or b""))
+            raise _no_such_key(key_id) from None
+        record = self._unwrap(key_id, bytes(piece.inline or b""))
         if not record.users:
-            raise _absent(key_id)
+            raise _no_such_key(key_id)
         return record, piece.tag
 
-    def _opened(self, key_id: str, wrapped: bytes) -> _KeyRecord:
-        fingerprint, rest = wrapped[:PRINT_BYTES], wrapped[PRINT_BYTES:]
+    def _unwrap(self, key_id: str, wrapped: bytes) -> _KeyRecord:
+        fingerprint, rest = wrapped[:FINGERPRINT_BYTES], wrapped[FINGERPRINT_BYTES:]
         if fingerprint not in self._keyring.keys:
             self._keyring.load()
         key = self._keyring.keys.get(fingerprint)
         try:
             if key is None:
                 raise InvalidTag
-            raw = key.cipher.decrypt(rest[:NONCE_BYTES], rest[NONCE_BYTES:], _bound(key_id))
+            raw = key.cipher.decrypt(
+                rest[:NONCE_BYTES], rest[NONCE_BYTES:], _associated_data(key_id)
+            )
             return msgspec.msgpack.decode(raw, type=_KeyRecord)
         except (InvalidTag, msgspec.MsgspecError, ValueError):
             raise Corrupt("BadKey", f"key {key_id} failed verification") from None
 
-    def _sealed(self, key_id: str, record: _KeyRecord) -> bytes:
+    def _wrap(self, key_id: str, record: _KeyRecord) -> bytes:
         self._keyring.reload_if_changed()
         key = self._keyring.primary
         assert key is not None
         nonce = self._env.random_bytes(NONCE_BYTES)
         return (
-            key.print
+            key.fingerprint
             + nonce
-            + key.cipher.encrypt(nonce, msgspec.msgpack.encode(record), _bound(key_id))
+            + key.cipher.encrypt(nonce, msgspec.msgpack.encode(record), _associated_data(key_id))
         )
 
     async def create(self, key_id: str, user: str) -> None:
         record = _KeyRecord(self._env.random_bytes(KEY_BYTES), frozenset({user}))
-        wrapped = self._sealed(_checked(key_id), record)
+        wrapped = self._wrap(_validate_id(key_id), record)
         try:
             await self._objects.add(CONTAINER, key_id, wrapped, MARK)
         except NotFound:  # This is the first key, so its container does not exist yet.
@@ -163,17 +165,17 @@ class StoreKeys:
         return (await self._load(key_id))[0].key
 
     async def share(self, key_id: str, user: str) -> None:
-        await self._change(key_id, lambda users: users | {user})
+        await self._update_users(key_id, lambda users: users | {user})
 
     async def release(self, key_id: str, user: str) -> None:
         try:
-            remaining = await self._change(key_id, lambda users: users - {user})
+            remaining = await self._update_users(key_id, lambda users: users - {user})
         except NotFound:
             return
         if not remaining:
             await self._objects.remove(CONTAINER, key_id)
 
-    async def _change(
+    async def _update_users(
         self, key_id: str, change: Callable[[frozenset[str]], frozenset[str]]
     ) -> frozenset[str]:
         """Update a key's users.
@@ -185,21 +187,21 @@ class StoreKeys:
             users = change(record.users)
             updated = _KeyRecord(record.key if users else b"", users)
             try:
-                await self._objects.swap(CONTAINER, key_id, self._sealed(key_id, updated), tag)
+                await self._objects.swap(CONTAINER, key_id, self._wrap(key_id, updated), tag)
             except PreconditionFailed:
                 continue
             return users
 
 
-def _checked(key_id: str) -> str:
+def _validate_id(key_id: str) -> str:
     if not _ID.match(key_id):
         raise Refused("BadId", "a key id must be 32 hexadecimal digits")
     return key_id
 
 
-def _absent(key_id: str) -> NotFound:
+def _no_such_key(key_id: str) -> NotFound:
     return NotFound("NoSuchKey", f"there is no key {key_id}")
 
 
-def _bound(key_id: str) -> bytes:
+def _associated_data(key_id: str) -> bytes:
     return _DOMAIN + key_id.encode()

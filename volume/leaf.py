@@ -84,7 +84,7 @@ class Leaf:
 
     def assign(self, low: int, count: int, address: int) -> None:
         """Map `count` blocks from `low` to consecutive addresses, or to one entry's hole."""
-        self._admit(address)
+        self._widen_for(address)
         granule = self.granule
         if granule > 1 and (low | count) & (granule - 1):
             self._refine(low_bit(low | count | granule))
@@ -100,7 +100,7 @@ class Leaf:
         else:
             self.values[first : first + number] = value
 
-    def _admit(self, address: int) -> None:
+    def _widen_for(self, address: int) -> None:
         """Widen to eight-byte values if the address is out of range of the base."""
         if self.values.dtype == np.uint64:
             return
@@ -121,13 +121,13 @@ class Leaf:
 
     def coarsen(self) -> None:
         """Switch to the coarsest granule and narrowest values that lose nothing."""
-        while self.granule < self.blocks and self._joins():
+        while self.granule < self.blocks and self._can_coarsen():
             self.values = np.ascontiguousarray(self.values[::2])
             self.granule *= 2
         if self.values.dtype == np.uint64 and len(self.values):
             self._narrow()
 
-    def _joins(self) -> bool:
+    def _can_coarsen(self) -> bool:
         values = self.granule_addresses()
         left, right = values[::2], values[1::2]
         steps = data_mask(left) * np.uint64(self.granule)

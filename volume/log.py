@@ -27,7 +27,7 @@ from core.errors import (
     copy_error,
 )
 from core.limits import INLINE_BYTES_MAX
-from volume.branch import Row, entry_name
+from volume.branch import BranchRow, entry_name
 from volume.contract import Fenced, WriteCallback
 from volume.entry import END, Entry
 from volume.objects import DATA_MARK, Objects
@@ -101,7 +101,7 @@ class Log:
         self,
         objects: Objects,
         recovery: Recovery,
-        row: Row,
+        row: BranchRow,
         *,
         window: int,
         committed: Callable[[Ticket], None],
@@ -113,8 +113,8 @@ class Log:
         self._row = row
         self._next = row.first
         self._window = window
-        self._committed = committed
-        self._failed = failed
+        self._on_committed = committed
+        self._on_failed = failed
         self._broken = broken
         self._queue: deque[Ticket] = deque()
         self._in_flight: deque[Ticket] = deque()
@@ -139,7 +139,7 @@ class Log:
         return bool(self._queue)
 
     @property
-    def idle_slot(self) -> bool:
+    def has_free_slot(self) -> bool:
         """Whether a new entry would be sent immediately."""
         return not self._queue and len(self._in_flight) < self._window and not self.paused
 
@@ -163,7 +163,7 @@ class Log:
             try:
                 ticket.entry, ticket.body = ticket.payload.load(self._row.branch, sequence)
             except Exception as error:
-                self._break(sequence, error)
+                self._fail_unexpectedly(sequence, error)
                 return
             self._queue.popleft()
             self._next += 1
@@ -178,26 +178,26 @@ class Log:
         """Wait until the queue is empty. May raise Fenced, Full or Unavailable."""
         while self._queue:
             self.check()
-            await self._within(self._capacity_waiters, timeout_s)
+            await self._wait_on(self._capacity_waiters, timeout_s)
         self.check()
 
-    async def durable(self, ticket: Ticket, timeout_s: float) -> int:
+    async def wait_durable(self, ticket: Ticket, timeout_s: float) -> int:
         """Wait until an entry is committed and return its number.
 
         The possible errors are Fenced, Full and Unavailable.
         """
         if not ticket.number:
             self.check()
-            await self._within(ticket.waiting, timeout_s)
+            await self._wait_on(ticket.waiting, timeout_s)
         return ticket.number
 
-    async def wait(self, ticket: Ticket, timeout_s: float) -> int:
+    async def wait_applied(self, ticket: Ticket, timeout_s: float) -> int:
         """Wait until an entry is committed and applied to the map; return its number."""
-        number = await self.durable(ticket, timeout_s)
+        number = await self.wait_durable(ticket, timeout_s)
         self.catch_up()
         return number
 
-    async def _within(self, waiting: list[asyncio.Future[None]], timeout_s: float) -> None:
+    async def _wait_on(self, waiting: list[asyncio.Future[None]], timeout_s: float) -> None:
         """Join the waiter list and wait to be woken, for at most `timeout_s`."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
@@ -221,27 +221,27 @@ class Log:
         """Start storing an entry."""
         assert ticket.entry is not None
         name = entry_name(self._row, ticket.entry.sequence)
-        stored = partial(self._stored, ticket)
+        stored = partial(self._on_stored, ticket)
         adding = self._objects.add(self._row.volume, name, ticket.body, DATA_MARK, stored)
         task = asyncio.get_running_loop().create_task(adding)
         self._tasks.add(task)
-        task.add_done_callback(partial(self._added, ticket))
+        task.add_done_callback(partial(self._on_add_done, ticket))
         if self._unreported:
             asyncio.get_running_loop().call_soon(self.catch_up)
 
-    def _added(self, ticket: Ticket, task: asyncio.Task[object]) -> None:
+    def _on_add_done(self, ticket: Ticket, task: asyncio.Task[object]) -> None:
         self._tasks.discard(task)
         if task.cancelled():
             return
         error = task.exception()
         if error is None:
-            self._stored(ticket)
+            self._on_stored(ticket)
         elif self.failure is None:
             retry_task = asyncio.get_running_loop().create_task(self._handle_failure(ticket, error))
             self._tasks.add(retry_task)
             retry_task.add_done_callback(self._tasks.discard)
 
-    def _stored(self, ticket: Ticket) -> None:
+    def _on_stored(self, ticket: Ticket) -> None:
         if ticket.stored:
             return
         self.last_error = None
@@ -264,7 +264,7 @@ class Log:
             if isinstance(error, PreconditionFailed) and await self._is_earlier_attempt(
                 ticket.entry
             ):
-                self._stored(ticket)
+                self._on_stored(ticket)
             elif isinstance(error, PreconditionFailed | NotFound):
                 self.fail(Fenced(self._row.volume))
             else:
@@ -272,9 +272,9 @@ class Log:
         except RingstackError as failure:
             self.fail(failure)
         except Exception as unexpected:
-            self._break(ticket.entry.sequence, unexpected)
+            self._fail_unexpectedly(ticket.entry.sequence, unexpected)
 
-    def _break(self, sequence: int, error: Exception) -> None:
+    def _fail_unexpectedly(self, sequence: int, error: Exception) -> None:
         """End the log after an unexpected error, as a gap would lose all later entries."""
         log.error(
             "could not store entry %d of volume %s", sequence, self._row.volume, exc_info=error
@@ -330,7 +330,7 @@ class Log:
     def catch_up(self) -> None:
         """Pass committed entries to `committed`. Client replies have already been sent."""
         while self._unreported:
-            self._committed(self._unreported.popleft())
+            self._on_committed(self._unreported.popleft())
 
     def fail(self, error: RingstackError) -> None:
         """End the log permanently and fail all pending entries with `error`."""
@@ -343,7 +343,7 @@ class Log:
         _wake(self._capacity_waiters, error)
         self._queue.clear()
         self._in_flight.clear()
-        self._failed(error)
+        self._on_failed(error)
 
     async def drain(self) -> None:
         """Wait until no entry is in flight, ignoring queued ones."""

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from volume.block_address import HOLE, Addresses, address_of, runs_of
-from volume.entry import END, MOVE, Entry, Written
+from volume.entry import END, MOVE, Entry, EntryRun
 from volume.extent_map import ExtentMap
 from volume.space_accounting import Ledger
 
@@ -43,12 +43,12 @@ class Progress:
         self.size = max(self.size, entry.size)
         self.time_us = entry.time_us
 
-    def _write(self, run: Written, number: int) -> None:
+    def _write(self, run: EntryRun, number: int) -> None:
         displaced = self.map.assign(run.block, run.length, address_of(number, run.offset))
         if run.offset != HOLE:
-            self.ledger.gained(number, run.length)
+            self.ledger.add_live(number, run.length)
         if displaced:
-            self.ledger.lost(displaced, number)
+            self.ledger.remove_live(displaced, number)
 
     def _move(self, entry: Entry) -> None:
         """Apply a MOVE to each block that the map still maps to the copy's source."""
@@ -65,7 +65,7 @@ class Progress:
                 continue
             for low, high in spans(same):
                 offset = run.offset + low
-                self._write(Written(run.block + low, high - low, offset), entry.sequence)
+                self._write(EntryRun(run.block + low, high - low, offset), entry.sequence)
 
 
 def spans(mask: np.ndarray[tuple[int], np.dtype[np.bool_]]) -> list[tuple[int, int]]:
@@ -76,7 +76,7 @@ def spans(mask: np.ndarray[tuple[int], np.dtype[np.bool_]]) -> list[tuple[int, i
 
 
 def still_mapped(
-    extents: ExtentMap, number: int, runs: Sequence[Written]
+    extents: ExtentMap, number: int, runs: Sequence[EntryRun]
 ) -> list[tuple[int, Addresses]]:
     """Return (block, addresses) for the parts of an entry that are still mapped."""
     live: list[tuple[int, Addresses]] = []

@@ -11,11 +11,11 @@ import asyncio
 from typing import NamedTuple
 
 from core.errors import Corrupt, NotFound
-from volume.branch import BranchTable, Row, entry_name
+from volume.branch import BranchRow, BranchTable, entry_name
 from volume.context import VolumeContext
 from volume.entry import END
 from volume.recovery import NO_CONTAINER
-from volume.state import State
+from volume.state import VolumeState
 
 
 class LogEnd(NamedTuple):
@@ -25,7 +25,7 @@ class LogEnd(NamedTuple):
     table: BranchTable
 
 
-async def find_end(context: VolumeContext, state: State) -> LogEnd:
+async def find_end(context: VolumeContext, state: VolumeState) -> LogEnd:
     """Find the end of a volume's log.
 
     The result is valid if the state has not changed meanwhile.
@@ -50,11 +50,11 @@ async def find_end(context: VolumeContext, state: State) -> LogEnd:
                 return LogEnd(low, table)
             low = entry.sequence
             if entry.kind == END:
-                table = table.extended(Row(low + 1, state.id, entry.successor))
+                table = table.extended(BranchRow(low + 1, state.id, entry.successor))
                 break
 
 
-async def _near_end(context: VolumeContext, row: Row, low: int) -> int:
+async def _near_end(context: VolumeContext, row: BranchRow, low: int) -> int:
     """Return a committed entry's number within a few windows of the log's end."""
     window = context.tuning.window
     step = 2 * window
@@ -71,7 +71,7 @@ async def _near_end(context: VolumeContext, row: Row, low: int) -> int:
     return low
 
 
-async def _exists(context: VolumeContext, row: Row, sequence: int) -> bool:
+async def _exists(context: VolumeContext, row: BranchRow, sequence: int) -> bool:
     try:
         await context.objects.find(row.volume, entry_name(row, sequence))
     except NotFound as error:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from core.errors import NotFound, RingstackError
 from core.jump_safe_clock import JumpSafeClock
 from volume.block_address import HOLE
-from volume.branch import Row, branch_prefix, entry_name
+from volume.branch import BranchRow, branch_prefix, entry_name
 from volume.checkpointer import MAP_PREFIX, Checkpointer
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Fenced
@@ -32,9 +32,9 @@ from volume.recovery import Recovered
 from volume.removal import clones_of
 from volume.state import (
     Checkpoint,
-    Part,
-    State,
-    changed,
+    CheckpointPart,
+    VolumeState,
+    next_state,
     parts_of,
     retained_positions,
     without_expired,
@@ -46,7 +46,7 @@ NAMES_PER_BATCH = 1000
 CLEANUP_PAUSE_S = 0.02
 PAUSE_FACTOR = 3  # Pause after a collection, as a multiple of its duration, while clients write.
 PAUSE_S_MAX = 0.5
-OVERDUE = 2  # At this multiple of the garbage threshold, the collector does not pause.
+OVERDUE_FACTOR = 2  # At this multiple of the garbage threshold, the collector does not pause.
 
 
 def _changed_blocks(entry: Entry) -> int:
@@ -60,9 +60,9 @@ class Maintenance:
     def __init__(
         self,
         context: VolumeContext,
-        row: Row,
+        row: BranchRow,
         recovered: Recovered,
-        state: State,
+        state: VolumeState,
         queue: Log,
         reader: Reader,
     ) -> None:
@@ -70,7 +70,7 @@ class Maintenance:
         self._row = row
         self._progress = recovered.progress
         self._table = recovered.table
-        self._queue = queue
+        self._log = queue
         self._reader = reader
         self._mover = Mover(context, recovered.table, recovered.progress, reader)
         self._checkpointer = Checkpointer(context, row.volume, recovered, state.newest)
@@ -83,7 +83,7 @@ class Maintenance:
         self._work_since_check = 0
         self._stuck_at = 0  # Garbage that could not be collected, in blocks.
         self._written_s = 0.0  # When the last client write was committed.
-        self._quiet: asyncio.TimerHandle | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
         self._small_dead: list[int] = []  # Dead single-block entries that await deletion.
         self.moved_blocks = 0
 
@@ -93,12 +93,12 @@ class Maintenance:
         """Record a committed entry, and start maintenance if it is due."""
         if entry.kind != MOVE:
             self._written_s = asyncio.get_running_loop().time()
-            self._wait_for_quiet()
+            self._start_idle_timer()
         self._fresh.append(entry)
         self._fresh_blocks += _changed_blocks(entry)
         should_collect = self._is_check_due(entry) and self._collection_due()
         if self._task is None and (should_collect or self._checkpoint_due()):
-            self._task = asyncio.get_running_loop().create_task(self._work())
+            self._task = asyncio.get_running_loop().create_task(self._run())
 
     def _is_check_due(self, entry: Entry) -> bool:
         """Return True every `check_every` entries.
@@ -114,7 +114,7 @@ class Maintenance:
 
     def start(self) -> None:
         """Start maintenance, beginning with the leftovers of an earlier attachment."""
-        self._task = asyncio.get_running_loop().create_task(self._work(sweep=True))
+        self._task = asyncio.get_running_loop().create_task(self._run(sweep=True))
 
     def _checkpoint_due(self) -> bool:
         tuning = self._context.tuning
@@ -143,7 +143,7 @@ class Maintenance:
         except RingstackError as error:
             log.warning("could not free the dead data of volume %s: %s", self._row.volume, error)
 
-    def _small(self, min_count: int) -> list[int]:
+    def _small_objects(self, min_count: int) -> list[int]:
         """Return the oldest small objects to merge, or none if there are too few."""
         tuning, ledger = self._context.tuning, self._progress.ledger
         below = self._progress.position - tuning.window
@@ -159,7 +159,7 @@ class Maintenance:
         return numbers
 
     def _collection_due(self) -> bool:
-        return self._garbage_due() or bool(self._small(self._context.tuning.small_count))
+        return self._garbage_due() or bool(self._small_objects(self._context.tuning.small_count))
 
     def _garbage_due(self, times: int = 1) -> bool:
         """Return True if garbage has reached `times` times the collection threshold."""
@@ -169,12 +169,12 @@ class Maintenance:
         threshold = max(tuning.collect_min_blocks, int(used * (1 / tuning.full_ratio - 1)))
         return garbage >= times * threshold and garbage != self._stuck_at
 
-    async def _work(self, *, sweep: bool = False) -> None:
+    async def _run(self, *, sweep: bool = False) -> None:
         """Run maintenance until nothing is due. After an error, the next run retries."""
         try:
             if sweep:
                 await self.sweep()
-            while self._queue.failure is None:
+            while self._log.failure is None:
                 if self._checkpoint_due():
                     await self.checkpoint()
                 elif self._collection_due():
@@ -188,14 +188,14 @@ class Maintenance:
         finally:
             self._task = None
 
-    async def idle(self) -> None:
+    async def wait_idle(self) -> None:
         """Wait until no maintenance task is running."""
         while self._task is not None:
             await asyncio.wait([self._task])
 
     async def stop(self) -> None:
         """Cancel maintenance and wait for it to end."""
-        self._stop_waiting()
+        self._cancel_idle_timer()
         task = self._task
         if task is not None:
             task.cancel()
@@ -203,13 +203,13 @@ class Maintenance:
 
     def cancel(self) -> None:
         """Cancel maintenance without waiting."""
-        self._stop_waiting()
+        self._cancel_idle_timer()
         if self._task is not None:
             self._task.cancel()
 
     # -- Checkpoints ------------------------------------------------------------------------------
 
-    async def checkpoint(self, *, base: bool = False) -> State:
+    async def checkpoint(self, *, base: bool = False) -> VolumeState:
         """Store a checkpoint, publish it in the state, then delete dead objects.
 
         Raises:
@@ -224,7 +224,7 @@ class Maintenance:
                 self._fresh = fresh + self._fresh
                 self._fresh_blocks += blocks
                 raise
-            state, free, parts = await self._name(new)
+            state, free, parts = await self._publish_checkpoint(new)
             self._highest_pin = max((pin.position for pin in state.pins), default=0)
             self._stuck_at = 0
             await self._delete_dead(free)
@@ -235,25 +235,27 @@ class Maintenance:
 
     # -- Publishing a checkpoint and deleting dead objects ----------------------------------------
 
-    async def _name(self, new: Checkpoint) -> tuple[State, list[int], set[Part]]:
+    async def _publish_checkpoint(
+        self, new: Checkpoint
+    ) -> tuple[VolumeState, list[int], set[CheckpointPart]]:
         """Publish a checkpoint; return the state and the now unused entries and parts."""
         now_us = self._context.env.wall_us()
         confirmed_us = self._clock.read_us(now_us, asyncio.get_running_loop().time())
         ledger, size = self._progress.ledger, self._progress.size
         free: list[int] = []
-        parts: set[Part] = set()
+        parts: set[CheckpointPart] = set()
 
-        def change(state: State) -> State:
-            self._check(state)
+        def change(state: VolumeState) -> VolumeState:
+            self._check_not_fenced(state)
             state = without_expired(state, confirmed_us)
             checkpoints = self._retained_checkpoints(state, new, now_us, confirmed_us)
             limit = checkpoints[0].position
             pins = [] if "no-pins" in self._context.tuning.broken else retained_positions(state)
             free[:] = ledger.removable(pins, limit)
             deaths = [ledger.dead_since[number] for number in free]
-            new_state = changed(
+            new_state = next_state(
                 state,
-                rows=self._rows(state, limit),
+                rows=self._retained_rows(state, limit),
                 checkpoints=checkpoints,
                 position=max(state.position, new.position),
                 size=max(state.size, size),
@@ -270,12 +272,12 @@ class Maintenance:
         state = await self._context.states.change(self._row.volume, change)
         return state, free, parts
 
-    def _check(self, state: State) -> None:
+    def _check_not_fenced(self, state: VolumeState) -> None:
         """Raise Fenced unless the state still names this attachment's branch."""
         if state.rows[-1].branch != self._row.branch or state.deleted:
             raise Fenced(self._row.volume)
 
-    def _rows(self, state: State, limit: int) -> tuple[Row, ...]:
+    def _retained_rows(self, state: VolumeState, limit: int) -> tuple[BranchRow, ...]:
         """Return the branch rows, dropping those with no entries to keep or replay."""
         rows = state.rows
         if len(rows) <= self._context.tuning.rows_kept:
@@ -290,7 +292,7 @@ class Maintenance:
         return (*remaining, rows[-1])
 
     def _retained_checkpoints(
-        self, state: State, new: Checkpoint, now_us: int, confirmed_us: int
+        self, state: VolumeState, new: Checkpoint, now_us: int, confirmed_us: int
     ) -> tuple[Checkpoint, ...]:
         """Return `new` preceded by a thinned list of checkpoints for the retention window.
 
@@ -335,27 +337,27 @@ class Maintenance:
         await self._remove([n for n, size in zip(numbers, sizes, strict=True) if size > 1])
         self._small_dead = small
         if small:
-            self._wait_for_quiet()
+            self._start_idle_timer()
 
-    def _wait_for_quiet(self) -> None:
-        if self._quiet is None:
+    def _start_idle_timer(self) -> None:
+        if self._idle_timer is None:
             loop = asyncio.get_running_loop()
-            self._quiet = loop.call_later(self._context.tuning.idle_s, self._check_idle)
+            self._idle_timer = loop.call_later(self._context.tuning.idle_s, self._check_idle)
 
-    def _stop_waiting(self) -> None:
-        if self._quiet is not None:
-            self._quiet.cancel()
-            self._quiet = None
+    def _cancel_idle_timer(self) -> None:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
 
     def _check_idle(self) -> None:
         loop = asyncio.get_running_loop()
-        self._quiet = None
-        if self._task is None and self._is_quiet():
+        self._idle_timer = None
+        if self._task is None and self._is_idle():
             self._task = loop.create_task(self._clean_up())
         else:
-            self._wait_for_quiet()
+            self._start_idle_timer()
 
-    def _is_quiet(self) -> bool:
+    def _is_idle(self) -> bool:
         idle_s = asyncio.get_running_loop().time() - self._written_s
         return idle_s >= self._context.tuning.idle_s
 
@@ -369,17 +371,19 @@ class Maintenance:
             # Fully dead objects go first: on full disks, compaction needs the space that they free.
             if self._checkpoint_frees_space():
                 await self.checkpoint()
-            while self._is_quiet() and (self._small(min_count) or self._garbage_due()):
+            while self._is_idle() and (self._small_objects(min_count) or self._garbage_due()):
                 if not await self._collect(min_count):
                     break
                 if self._checkpoint_due():
                     await self.checkpoint()
-            if self._is_quiet() and (len(self._fresh) >= min_count or self._checkpoint_frees_space()):
+            if self._is_idle() and (
+                len(self._fresh) >= min_count or self._checkpoint_frees_space()
+            ):
                 await self.checkpoint()
-            while self._small_dead and self._is_quiet():
+            while self._small_dead and self._is_idle():
                 await self._delete_small_batch()
             if self._small_dead:
-                self._wait_for_quiet()
+                self._start_idle_timer()
         except RingstackError as error:
             log.warning("maintenance of volume %s is postponed: %s", self._row.volume, error)
         finally:
@@ -398,7 +402,7 @@ class Maintenance:
             async with limit:
                 row = self._table.row(number)
                 await objects.remove(row.volume, entry_name(row, number))
-            self._removed(number)
+            self._on_removed(number)
 
         await asyncio.gather(*(remove_entry(number) for number in numbers))
 
@@ -418,10 +422,10 @@ class Maintenance:
             await self._context.objects.discard(volume, entry_names)
         del self._small_dead[: len(numbers)]
         for number in numbers:
-            self._removed(number)
+            self._on_removed(number)
 
-    def _removed(self, number: int) -> None:
-        self._progress.ledger.removed(number)
+    def _on_removed(self, number: int) -> None:
+        self._progress.ledger.remove_entry(number)
         self._reader.evict(number)
 
     # -- Garbage collection -----------------------------------------------------------------------
@@ -431,7 +435,7 @@ class Maintenance:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         await self._collect(self._context.tuning.small_count)
-        if not self._is_quiet() and not self._garbage_due(OVERDUE):
+        if not self._is_idle() and not self._garbage_due(OVERDUE_FACTOR):
             await asyncio.sleep(min(PAUSE_S_MAX, PAUSE_FACTOR * (loop.time() - began_s)))
 
     async def _collect(self, min_count: int) -> bool:
@@ -441,7 +445,7 @@ class Maintenance:
         """
         ledger, tuning = self._progress.ledger, self._context.tuning
         before = ledger.garbage(self._highest_pin)
-        numbers = self._small(min_count)
+        numbers = self._small_objects(min_count)
         if self._garbage_due():
             numbers = ledger.victims(
                 tuning.batch_blocks,
@@ -453,15 +457,15 @@ class Maintenance:
             self._stuck_at = before
             return False
         try:
-            payload = await self._mover.live(numbers)
+            payload = await self._mover.live_payload(numbers)
         except NotFound:
             return False
         if not payload.blocks:
             self._stuck_at = before
             return False
-        await self._queue.wait_for_capacity(tuning.flush_timeout_s)
+        await self._log.wait_for_capacity(tuning.flush_timeout_s)
         self.moved_blocks += payload.blocks
-        await self._queue.wait(self._queue.send(payload), tuning.flush_timeout_s)
+        await self._log.wait_applied(self._log.send(payload), tuning.flush_timeout_s)
         # Evict them, so that they do not displace the next objects to be collected.
         for number in numbers:
             self._reader.evict(number)
@@ -469,13 +473,13 @@ class Maintenance:
 
     async def collect_all(self) -> None:
         """Collect until the log reaches its target utilisation and has no dead entries."""
-        while self._collection_due() and self._queue.failure is None:
+        while self._collection_due() and self._log.failure is None:
             await self._collect(self._context.tuning.small_count)
         await self.checkpoint()
         async with self._lock:
             await self._discard()
 
-    async def copy_foreign(self) -> int:
+    async def copy_parent_data(self) -> int:
         """Copy all data still in a parent's objects, and return the new log position.
 
         All leaves are marked dirty for the next base, because leaves without data may still be in a
@@ -493,10 +497,10 @@ class Maintenance:
                     if run.data and run.object_number < first
                 ]
                 if runs:
-                    payload = await self._mover.foreign(runs)
-                    await self._queue.wait_for_capacity(self._context.tuning.flush_timeout_s)
-                    ticket = self._queue.send(payload)
-                    await self._queue.wait(ticket, self._context.tuning.flush_timeout_s)
+                    payload = await self._mover.parent_payload(runs)
+                    await self._log.wait_for_capacity(self._context.tuning.flush_timeout_s)
+                    ticket = self._log.send(payload)
+                    await self._log.wait_applied(ticket, self._context.tuning.flush_timeout_s)
         extents.dirty = set(extents.leaves)
         return self._progress.position
 
@@ -506,7 +510,7 @@ class Maintenance:
         """Delete unreferenced objects: old checkpoint parts and entries after an END."""
         objects, volume = self._context.objects, self._row.volume
         state = (await self._context.states.load(volume)).state
-        self._check(state)
+        self._check_not_fenced(state)
         # This also removes pins for clones that were never completed.
         await clones_of(self._context, state)
         needed = {part.name for part in parts_of([state]) if part.volume == volume}
@@ -516,7 +520,9 @@ class Maintenance:
         local_rows = [row for row in state.rows if row.volume == volume]
         for row, following in pairwise(local_rows):
             last = entry_name(row, following.first - 1)
-            unreferenced += await objects.names(volume, branch_prefix(row.branch), last, NAMES_PER_BATCH)
+            unreferenced += await objects.names(
+                volume, branch_prefix(row.branch), last, NAMES_PER_BATCH
+            )
         for name in unreferenced:
             await objects.remove(volume, name)
         return len(unreferenced)

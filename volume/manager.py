@@ -16,13 +16,13 @@ from core.env import Env
 from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused, UnknownOutcome
 from store.contract import Store
 from volume import removal
-from volume.branch import BranchTable, Row
+from volume.branch import BranchRow, BranchTable
 from volume.cipher import BlockCipher
 from volume.context import VolumeContext, create_context
 from volume.contract import Extent, Overtaken, SnapshotInfo, VolumeInfo
 from volume.diff import differences
-from volume.disk import UNNOTICED_S, LogDisk, ViewDisk, window_of
-from volume.group_snapshot import Member, cut
+from volume.disk import TAKEOVER_WAIT_S, LogDisk, ViewDisk, create_read_view
+from volume.group_snapshot import Member, snapshot_group_pins
 from volume.keys import KeyStore, StoreKeys
 from volume.log_tail import LogEnd, find_end
 from volume.naming import ID, check_id, check_size
@@ -36,16 +36,16 @@ from volume.state import (
     Checkpoint,
     Origin,
     Pin,
-    State,
-    changed,
-    grown,
+    VolumeState,
+    next_state,
     snapshot_info,
     with_pin,
+    with_size,
     without_pin,
 )
 from volume.state_store import VersionedState
-from volume.takeover import Closed, close_branch, new_branch
-from volume.tuning import STANDARD, Tuning
+from volume.takeover import ClosedBranch, close_branch, new_branch
+from volume.tuning import DEFAULT_TUNING, Tuning
 from volume.unpin import unpin
 
 TRIES = 40
@@ -54,7 +54,7 @@ READ_CONCURRENCY = 32  # Volume states read concurrently.
 
 
 def volumes_on(
-    env: Env, store: Store, keys: KeyStore | Path, tuning: Tuning = STANDARD
+    env: Env, store: Store, keys: KeyStore | Path, tuning: Tuning = DEFAULT_TUNING
 ) -> StoreVolumes:
     """Return the operator's view of all volumes on a store.
 
@@ -86,11 +86,11 @@ class StoreVolumes:
         loaded = await self._context.states.load(volume_id)
         if loaded.state.deleted:
             raise NotFound("NoSuchVolume", f"volume {volume_id} has been deleted")
-        if not loaded.state.is_of(of or self._service):
+        if not loaded.state.is_visible_to(of or self._service):
             raise NotFound("NoSuchVolume", f"there is no volume {volume_id}")
         return loaded
 
-    async def _same(self, volume_id: str) -> State | None:
+    async def _load_existing(self, volume_id: str) -> VolumeState | None:
         """Return the state of an existing volume, purging a deleted one first.
 
         Raises:
@@ -101,7 +101,7 @@ class StoreVolumes:
             state = (await self._context.states.load(volume_id)).state
         except NotFound:
             return None
-        if not state.is_of(self._service):
+        if not state.is_visible_to(self._service):
             raise Conflict("VolumeExists", f"a different volume with ID {volume_id} already exists")
         if not state.deleted:
             return state
@@ -112,7 +112,7 @@ class StoreVolumes:
             return None
         raise Conflict("VolumeExists", f"clones still need the deleted volume {volume_id}")
 
-    async def _add(self, state: State) -> State:
+    async def _add(self, state: VolumeState) -> VolumeState:
         """Store the initial state, or return the one that a concurrent call stored."""
         for _ in range(TRIES):
             try:
@@ -137,7 +137,7 @@ class StoreVolumes:
     ) -> VolumeInfo:
         check_id(volume_id)
         check_size(size)
-        state = await self._same(volume_id)
+        state = await self._load_existing(volume_id)
         if state is None:
             name = await self._context.objects.create_container(volume_id, policy)
             key_id = ""
@@ -145,8 +145,8 @@ class StoreVolumes:
                 key_id = self._env.random_bytes(KEY_ID_BYTES).hex()
                 await self._context.keys.create(key_id, volume_id)
             now_us = self._env.wall_us()
-            first = Row(1, volume_id, new_branch(self._context))
-            initial = State(
+            first = BranchRow(1, volume_id, new_branch(self._context))
+            initial = VolumeState(
                 volume_id,
                 size,
                 size,
@@ -178,24 +178,24 @@ class StoreVolumes:
         check_id(snapshot_id)
         if size is not None:
             check_size(size)
-        state = await self._same(volume_id)
+        state = await self._load_existing(volume_id)
         if state is None:
             source = (await self._load(source_id, of)).state
-            state = await self._fork(volume_id, source, snapshot_id, size, policy)
+            state = await self._create_clone(volume_id, source, snapshot_id, size, policy)
         origin = state.origin
         same = origin is not None and (origin.volume, origin.snapshot) == (source_id, snapshot_id)
         if not same or size not in {None, state.first_size}:
             raise Conflict("VolumeExists", f"a different volume with ID {volume_id} already exists")
         return state.info()
 
-    async def _fork(
+    async def _create_clone(
         self,
         volume_id: str,
-        source: State,
+        source: VolumeState,
         snapshot_id: str,
         size: int | None,
         policy: str | None,
-    ) -> State:
+    ) -> VolumeState:
         """Pin the source's snapshot position, then start the clone's log after it."""
         source_id = source.id
         pin = source.snapshot(snapshot_id)
@@ -205,7 +205,7 @@ class StoreVolumes:
             )
         now_us = self._env.wall_us()
 
-        def change(state: State) -> State:
+        def change(state: VolumeState) -> VolumeState:
             if state.deleted:
                 raise NotFound("NoSuchVolume", f"volume {source_id} has been deleted")
             pin = state.snapshot(snapshot_id)
@@ -218,8 +218,8 @@ class StoreVolumes:
         )
         if source.key_id:
             await self._context.keys.share(source.key_id, volume_id)
-        first_row = Row(pin.position + 1, volume_id, new_branch(self._context))
-        initial = State(
+        first_row = BranchRow(pin.position + 1, volume_id, new_branch(self._context))
+        initial = VolumeState(
             volume_id,
             size or pin.size,
             size or pin.size,
@@ -260,14 +260,14 @@ class StoreVolumes:
 
     async def delete(self, volume_id: str, after: str = "") -> None:
         check_id(volume_id)
-        if not (await self._context.states.load(volume_id)).state.is_of(self._service):
+        if not (await self._context.states.load(volume_id)).state.is_visible_to(self._service):
             raise NotFound("NoSuchVolume", f"there is no volume {volume_id}")
         await removal.delete(self._context, volume_id, after)
 
     async def resize(self, volume_id: str, size: int) -> VolumeInfo:
         check_size(size)
         await self._load(volume_id)
-        state = await self._context.states.change(volume_id, lambda state: grown(state, size))
+        state = await self._context.states.change(volume_id, lambda state: with_size(state, size))
         return state.info()
 
     # -- Snapshots --------------------------------------------------------------------------------
@@ -294,7 +294,7 @@ class StoreVolumes:
             end = await find_end(self._context, state)
             now_us = self._env.wall_us()
             pin = Pin(kind, pin_id, end.position, state.size, now_us, state.newest, expires_us)
-            new_state = changed(with_pin(state, pin), rows=end.table.rows)
+            new_state = next_state(with_pin(state, pin), rows=end.table.rows)
             try:
                 await self._context.states.swap(loaded, new_state)
                 return pin
@@ -316,10 +316,12 @@ class StoreVolumes:
         for _, snapshot_id in members:
             check_id(snapshot_id)
 
-        async def load(volume_id: str) -> State:
+        async def load(volume_id: str) -> VolumeState:
             return (await self._load(volume_id)).state
 
-        pins = await cut(self._context, [Member(*member) for member in members], load)
+        pins = await snapshot_group_pins(
+            self._context, [Member(*member) for member in members], load
+        )
         return [snapshot_info(pin) for pin in pins]
 
     async def drop_snapshot(self, volume_id: str, snapshot_id: str) -> None:
@@ -345,7 +347,7 @@ class StoreVolumes:
             except (PreconditionFailed, UnknownOutcome, Overtaken):
                 continue
             if loaded.state.owner:
-                await asyncio.sleep(UNNOTICED_S)
+                await asyncio.sleep(TAKEOVER_WAIT_S)
             return
         raise UnknownOutcome(
             "Contended", f"could not update volume {volume_id} because of concurrent changes"
@@ -367,8 +369,8 @@ class StoreVolumes:
         """Reclaim the space of a detached volume. Any other attachment is fenced."""
         disk = await self.attach(volume_id, "collect")
         try:
-            await disk.upkeep.stop()
-            await disk.upkeep.collect_all()
+            await disk.maintenance.stop()
+            await disk.maintenance.collect_all()
         finally:
             disk.abandon()
 
@@ -383,7 +385,7 @@ class StoreVolumes:
                 continue
             try:
                 only = loaded if after else None
-                closed = await self._close(recovered, loaded.state.size, only=only)
+                closed = await self._close_branch(recovered, loaded.state.size, only=only)
             except (PreconditionFailed, UnknownOutcome, Overtaken):
                 continue
             state = await self._claim(loaded, closed, owner)
@@ -391,12 +393,12 @@ class StoreVolumes:
                 continue
             if loaded.state.owner not in {"", owner}:
                 # The previous owner may still serve reads from its memory.
-                await asyncio.sleep(UNNOTICED_S)
+                await asyncio.sleep(TAKEOVER_WAIT_S)
             recovered = recovered._replace(table=closed.end.table)
             row = closed.end.table.last
             disk = LogDisk(self._context, row, state, recovered, await self._cipher(state))
             if len(state.rows) > 1:
-                disk.upkeep.start()
+                disk.maintenance.start()
             return disk
         raise UnknownOutcome(
             "Contended",
@@ -407,15 +409,15 @@ class StoreVolumes:
         """Recover the log to its end, or return None if the state changed meanwhile."""
         state = loaded.state
         try:
-            return await self._context.recovery.at(state, state.newest, None)
+            return await self._context.recovery.recover(state, state.newest, None)
         except (NotFound, Corrupt):
             if (await self._load(state.id)).tag == loaded.tag:
                 raise
             return None
 
-    async def _close(
+    async def _close_branch(
         self, recovered: Recovered, size: int, *, only: VersionedState | None
-    ) -> Closed:
+    ) -> ClosedBranch:
         """Close the branch, and apply any entries that were committed meanwhile."""
         progress = recovered.progress
         progress.size = max(progress.size, size)
@@ -426,10 +428,12 @@ class StoreVolumes:
             recovered.fresh.append(entry)
         return end
 
-    async def _claim(self, loaded: VersionedState, closed: Closed, owner: str) -> State | None:
+    async def _claim(
+        self, loaded: VersionedState, closed: ClosedBranch, owner: str
+    ) -> VolumeState | None:
         """Record the new branch in the state, or return None to restart the takeover."""
         for _ in range(TRIES):
-            new_state = changed(
+            new_state = next_state(
                 loaded.state,
                 rows=closed.end.table.rows,
                 position=closed.end.position,
@@ -452,7 +456,7 @@ class StoreVolumes:
             loaded = current
         return None
 
-    async def _cipher(self, state: State) -> BlockCipher | None:
+    async def _cipher(self, state: VolumeState) -> BlockCipher | None:
         if not state.key_id:
             return None
         return BlockCipher(await self._context.keys.get(state.key_id))
@@ -502,16 +506,16 @@ class StoreVolumes:
             ),
             None,
         )
-        recovered = await self._context.recovery.at(state, earlier[-1], until, time_us=time_us)
+        recovered = await self._context.recovery.recover(state, earlier[-1], until, time_us=time_us)
         progress = recovered.progress
         size = progress.size or state.size
         pin = Pin(kind, pin_id, progress.position, size, time_us, earlier[-1], expires_us)
         await self._context.states.change(volume_id, lambda state: with_pin(state, pin))
         return pin
 
-    async def _view(self, state: State, pin: Pin, lease: str | None) -> ViewDisk:
-        recovered = await self._context.recovery.at(state, pin.checkpoint, pin.position)
-        window = window_of(self._context, recovered, await self._cipher(state))
+    async def _view(self, state: VolumeState, pin: Pin, lease: str | None) -> ViewDisk:
+        recovered = await self._context.recovery.recover(state, pin.checkpoint, pin.position)
+        window = create_read_view(self._context, recovered, await self._cipher(state))
 
         async def release() -> None:
             if lease is not None:
@@ -527,7 +531,8 @@ class StoreVolumes:
         if from_snapshot is not None:
             pins.append(state.snapshot(from_snapshot))
         logs = [
-            await self._context.recovery.at(state, pin.checkpoint, pin.position) for pin in pins
+            await self._context.recovery.recover(state, pin.checkpoint, pin.position)
+            for pin in pins
         ]
         older = logs[1] if len(logs) > 1 else None
         async for extent in differences(self._context, older, logs[0], pins[0].size):

@@ -149,7 +149,7 @@ class MemoryDisk:
     def read_only(self) -> bool:
         return self._fixed is not None
 
-    def _writable(self) -> None:
+    def _check_writable(self) -> None:
         if self.read_only:
             raise Refused("ReadOnly", "a read-only view of a volume cannot be written")
         self.check()
@@ -187,7 +187,7 @@ class MemoryDisk:
         return WriteAcceptance.YES
 
     def _apply_write(self, offset: int, data: bytes | memoryview) -> None:
-        self._writable()
+        self._check_writable()
         check_range(self.size, offset, len(data))
         if data:
             self._volume.advance(self._clock())
@@ -212,7 +212,7 @@ class MemoryDisk:
         self, offset: int, length: int, *, durable: bool = False, allocate: bool = False
     ) -> None:
         del durable, allocate
-        self._writable()
+        self._check_writable()
         check_range(self.size, offset, length)
         if not length:
             return
@@ -234,12 +234,12 @@ class MemoryDisk:
 
     async def flush(self) -> int:
         if not self.read_only:
-            self._writable()
+            self._check_writable()
         return self._image.position
 
     def flushed(self) -> bool:
         if not self.read_only:
-            self._writable()
+            self._check_writable()
         return True
 
     def is_hole(self, offset: int, length: int) -> bool:
@@ -276,7 +276,7 @@ class MemoryDisk:
         return runs
 
     async def resize(self, size: int) -> None:
-        self._writable()
+        self._check_writable()
         self._volume.resize(size)
 
     async def close(self) -> None:
@@ -303,14 +303,14 @@ class MemoryVolumes:
         view._volumes = self._volumes
         return view
 
-    def _finds(self, volume: MemoryVolume, of: str = "") -> bool:
+    def _is_visible(self, volume: MemoryVolume, of: str = "") -> bool:
         service = of or self._service
         return not service or volume.service in {"", service}
 
     def _volume(self, volume_id: str, of: str = "") -> MemoryVolume:
         check_id(volume_id)
         volume = self._volumes.get(volume_id)
-        if volume is None or not self._finds(volume, of):
+        if volume is None or not self._is_visible(volume, of):
             raise NotFound("NoSuchVolume", f"there is no volume {volume_id}")
         return volume
 
@@ -335,7 +335,7 @@ class MemoryVolumes:
         old = self._volumes.get(volume_id)
         if old is not None:
             same = (old.first_size, old.encrypted, old.origin) == (size, encrypted, None)
-            if not same or not self._finds(old) or policy not in {None, old.policy}:
+            if not same or not self._is_visible(old) or policy not in {None, old.policy}:
                 raise Conflict(
                     "VolumeExists", f"a different volume with ID {volume_id} already exists"
                 )
@@ -365,7 +365,7 @@ class MemoryVolumes:
         old = self._volumes.get(volume_id)
         if old is not None:
             same = old.origin == (source_id, snapshot_id) and size in {None, old.first_size}
-            if not same or not self._finds(old):
+            if not same or not self._is_visible(old):
                 raise Conflict(
                     "VolumeExists", f"a different volume with ID {volume_id} already exists"
                 )
@@ -395,7 +395,9 @@ class MemoryVolumes:
         return self._volume(volume_id, of).info()
 
     async def list_all(self) -> list[VolumeInfo]:
-        return [volume.info() for _, volume in sorted(self._volumes.items()) if self._finds(volume)]
+        return [
+            volume.info() for _, volume in sorted(self._volumes.items()) if self._is_visible(volume)
+        ]
 
     async def delete(self, volume_id: str, after: str = "") -> None:
         volume = self._volume(volume_id)
@@ -416,7 +418,7 @@ class MemoryVolumes:
         check_id(snapshot_id)
         volume = self._volume(volume_id)
         if snapshot_id not in volume.pins:
-            image = volume.image.copy() if time_us is None else self._at(volume, time_us)
+            image = volume.image.copy() if time_us is None else self._image_at(volume, time_us)
             taken_us = self._clock() if time_us is None else time_us
             info = SnapshotInfo(snapshot_id, image.position, image.size, taken_us)
             volume.pins[snapshot_id] = Pin(info, image)
@@ -459,10 +461,10 @@ class MemoryVolumes:
         if snapshot_id is not None:
             image = self._pin(volume_id, snapshot_id, of).image
         elif time_us is not None:
-            image = self._at(volume, time_us)
+            image = self._image_at(volume, time_us)
         return MemoryDisk(volume, self._clock, image)
 
-    def _at(self, volume: MemoryVolume, time_us: int) -> Image:
+    def _image_at(self, volume: MemoryVolume, time_us: int) -> Image:
         """Return a volume's image at `time_us`, or raise Refused("OutOfRange")."""
         if time_us < self._clock() - volume.retention_s * 1_000_000:
             raise Refused("OutOfRange", "the requested time is outside the retention window")

@@ -14,14 +14,14 @@ from volume.block_address import Run
 from volume.branch import BranchTable
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES
-from volume.entry import MOVE, Entry, Written, encode_footer
+from volume.entry import MOVE, Entry, EntryRun, encode_footer
 from volume.log_state import Progress, still_mapped
 from volume.reader import Reader
 from volume.recovery import LocatedEntry
 
 CONCURRENCY = 16
 CACHED_PER_YIELD = 4  # Cached entries processed before yielding to the event loop.
-WHOLE_RUNS = 16  # An object with more runs than this is read in one call.
+SINGLE_READ_RUNS = 16  # An object with more runs than this is read in one call.
 
 
 class MovePayload:
@@ -30,13 +30,13 @@ class MovePayload:
     def __init__(self, env: Env, size: int) -> None:
         self._env = env
         self._size = size
-        self.runs: list[Written] = []
+        self.runs: list[EntryRun] = []
         self._data: list[bytes | memoryview] = []
         self.blocks = 0
 
     def add(self, run: Run, origin: int, data: bytes | memoryview) -> None:
         """Add one run and its data."""
-        self.runs.append(Written(run.block, run.length, self.blocks, run.address, origin))
+        self.runs.append(EntryRun(run.block, run.length, self.blocks, run.address, origin))
         self._data.append(data)
         self.blocks += run.length
 
@@ -68,7 +68,7 @@ class Mover:
         self._progress = progress
         self._env = context.env
 
-    async def live(self, numbers: Sequence[int]) -> MovePayload:
+    async def live_payload(self, numbers: Sequence[int]) -> MovePayload:
         """Build a payload of the blocks that the map still takes from these entries."""
         limit = asyncio.Semaphore(CONCURRENCY)
 
@@ -76,14 +76,14 @@ class Mover:
             async with limit:
                 return await self._load_live(number)
 
-        cached = [number for number in numbers if self._reader.holds(number)]
+        cached = [number for number in numbers if self._reader.is_cached_inline(number)]
         uncached = set(numbers).difference(cached)
         by_entry = await asyncio.gather(*(read(number) for number in sorted(uncached)))
         for number in cached:
             by_entry.append(await self._load_live(number))
             if len(by_entry) % CACHED_PER_YIELD == 0:
                 await asyncio.sleep(0)
-        return self._loaded(by_entry)
+        return self._build_payload(by_entry)
 
     async def _load_live(self, number: int) -> list[LoadedRun]:
         located = await self._find(number)
@@ -93,7 +93,7 @@ class Mover:
         runs = [Run(block, len(addresses), int(addresses[0])) for block, addresses in live_runs]
         return await self._read_runs(located, runs)
 
-    def _loaded(self, by_entry: Sequence[Sequence[LoadedRun]]) -> MovePayload:
+    def _build_payload(self, by_entry: Sequence[Sequence[LoadedRun]]) -> MovePayload:
         """Build a payload in block order, so that adjacent blocks are stored together."""
         payload = MovePayload(self._env, self._progress.size)
         for piece in sorted(
@@ -107,7 +107,7 @@ class Mover:
         row = self._table.row(number)
         return await self._recovery.located_entry(self._reader.piece(row, number), row, number)
 
-    async def foreign(self, runs: Sequence[Run]) -> MovePayload:
+    async def parent_payload(self, runs: Sequence[Run]) -> MovePayload:
         """Build a payload of mapped runs that are stored in a parent's objects."""
         by_object: dict[int, list[Run]] = {}
         for run in runs:
@@ -118,7 +118,7 @@ class Mover:
             if located is None:
                 raise NotFound("NoSuchObject", f"log entry {number} of a parent volume is missing")
             by_entry.append(await self._read_runs(located, group))
-        return self._loaded(by_entry)
+        return self._build_payload(by_entry)
 
     async def _read_runs(self, located: LocatedEntry, runs: Sequence[Run]) -> list[LoadedRun]:
         """Read runs of one object. Raise NotFound if the object has been deleted."""
@@ -129,7 +129,7 @@ class Mover:
         high = max(run.offset + run.length for run in runs)
         pieces: list[LoadedRun] = []
         span: memoryview | None = None
-        if len(runs) > WHOLE_RUNS:
+        if len(runs) > SINGLE_READ_RUNS:
             start, length = low * BLOCK_BYTES, (high - low) * BLOCK_BYTES
             span = memoryview(await self._objects.read(piece, start, length))
         for run in runs:

@@ -25,7 +25,7 @@ FINGERPRINT_BYTES = 4096
 _MARK = "application/x-ringstack-"
 
 
-class Piece(NamedTuple):
+class VolumeObject(NamedTuple):
     """An object found in the store.
 
     `tag` changes with every replacement, and `inline` holds the body of a small object. `handle` is
@@ -84,20 +84,20 @@ class Objects(Protocol):
         """
         ...
 
-    async def find(self, volume: str, name: str) -> Piece:
+    async def find(self, volume: str, name: str) -> VolumeObject:
         """Look up an object, or raise NotFound."""
         ...
 
-    async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
+    async def read(self, piece: VolumeObject, start: int, length: int) -> bytes | memoryview:
         """Read bytes [start, start+length) of an object, or raise NotFound if deleted."""
         ...
 
-    def local_reader(self, piece: Piece) -> LocalReader | None:
+    def local_reader(self, piece: VolumeObject) -> LocalReader | None:
         """Return a local reader for a non-inline object known to be in local memory."""
         ...
 
     async def read_byte_ranges(
-        self, ranges: Sequence[tuple[Piece, int, int]]
+        self, ranges: Sequence[tuple[VolumeObject, int, int]]
     ) -> list[Buffer | None]:
         """Read many small (object, start, length) ranges of non-inline objects.
 
@@ -185,26 +185,26 @@ class StoreObjects:
         where = ObjectName(self._account, volume, name)
         await self._store.put_object(where, _single_chunk(body), finish, check=check)
 
-    async def find(self, volume: str, name: str) -> Piece:
+    async def find(self, volume: str, name: str) -> VolumeObject:
         stored = await self._store.get_object(ObjectName(self._account, volume, name))
         record = stored.record
         inline = None if record.manifest else stored.inline
         mark = record.content_type.removeprefix(_MARK)
         handle = None if inline is not None else stored
-        return Piece(volume, name, record.body_size, mark, record.etag, inline, handle)
+        return VolumeObject(volume, name, record.body_size, mark, record.etag, inline, handle)
 
-    async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
+    async def read(self, piece: VolumeObject, start: int, length: int) -> bytes | memoryview:
         if piece.inline is not None:
             return piece.inline[start : start + length]
         stored: StoredObject = piece.handle
         parts = [part async for part in self._store.read(stored, start, length)]
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
-    def local_reader(self, piece: Piece) -> LocalReader | None:
+    def local_reader(self, piece: VolumeObject) -> LocalReader | None:
         return self._store.local_reader(piece.handle)
 
     async def read_byte_ranges(
-        self, ranges: Sequence[tuple[Piece, int, int]]
+        self, ranges: Sequence[tuple[VolumeObject, int, int]]
     ) -> list[Buffer | None]:
         return await self._store.read_byte_ranges(
             [(piece.handle, start, length) for piece, start, length in ranges]

@@ -1,6 +1,6 @@
 """Reads of a volume at one position, using its map, branch table and key.
 
-`Window` is the read path of both attachments and views. It reads ahead for sequential readers.
+`ReadView` is the read path of both attachments and views. It reads ahead for sequential readers.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from volume.branch import BranchTable
 from volume.cipher import BlockCipher
 from volume.contract import BLOCK_BYTES
 from volume.log_state import Progress
-from volume.reader import CHUNK_BYTES, DIRECT_BYTES, Part, Reader
+from volume.reader import CHUNK_BYTES, DIRECT_BYTES, EntryRange, Reader
 
 STREAMS_MAX = 8
 FETCH_CONCURRENCY = 16
@@ -49,14 +49,14 @@ class Stream(NamedTuple):
     fetched: int
 
 
-def _part(group: Group) -> Part:
+def _part(group: Group) -> EntryRange:
     """Return the byte range of an object that spans a group's blocks."""
     first, last = group[0][0], group[-1][0]
     start = (first & HOLE) * BLOCK_BYTES
-    return Part(first >> OFFSET_BITS, start, (last - first + 1) * BLOCK_BYTES)
+    return EntryRange(first >> OFFSET_BITS, start, (last - first + 1) * BLOCK_BYTES)
 
 
-class Window:
+class ReadView:
     """Reader of the blocks of a log at its current position."""
 
     def __init__(
@@ -86,7 +86,7 @@ class Window:
         scattered: list[tuple[int, Addresses]] = []
         for block, count in pieces:
             if count < SCATTERED_RUNS:
-                pending += self._stored(block, count)
+                pending += self._data_runs(block, count)
                 continue
             addresses = self.progress.map.addresses(block, count)
             if run_count(addresses) < SCATTERED_RUNS:
@@ -96,7 +96,7 @@ class Window:
         for block, addresses in scattered:
             low = (block - first) * BLOCK_BYTES
             part = target[low : low + len(addresses) * BLOCK_BYTES]
-            pending += await self._collect(block, addresses, part)
+            pending += await self._read_scattered(block, addresses, part)
         if len(pending) == 1:
             await self._fetch(pending[0], target, first)
         elif pending:
@@ -117,7 +117,7 @@ class Window:
         if not all(run.data for run in runs):
             return None
         requests = [
-            Part(run.object_number, run.offset * BLOCK_BYTES, run.length * BLOCK_BYTES)
+            EntryRange(run.object_number, run.offset * BLOCK_BYTES, run.length * BLOCK_BYTES)
             for run in runs
         ]
         parts = await asyncio.gather(
@@ -128,9 +128,11 @@ class Window:
             return None
         return memoryview(fetched[0] if len(fetched) == 1 else b"".join(fetched))
 
-    async def _collect(self, first: int, addresses: Addresses, target: memoryview) -> list[Run]:
+    async def _read_scattered(
+        self, first: int, addresses: Addresses, target: memoryview
+    ) -> list[Run]:
         """Read scattered blocks object by object; return the runs to fetch individually."""
-        remote: list[tuple[Part, Group]] = []
+        remote: list[tuple[EntryRange, Group]] = []
         for number, group in enumerate(groups_of(addresses), 1):
             if not self._fill(group, first, target):
                 remote.append((_part(group), group))
@@ -152,7 +154,7 @@ class Window:
                 for address, position in group:
                     rest[position] = address
             else:
-                self._put(group, data, first, target)
+                self._copy_group(group, data, first, target)
         return [run for run in runs_of(first, rest) if run.data]
 
     def _fill(self, group: Group, first: int, target: memoryview) -> bool:
@@ -162,7 +164,7 @@ class Window:
             data = bytearray(length)
             if not self.reader.fill(number, start, data):
                 return False
-            self._put(group, data, first, target)
+            self._copy_group(group, data, first, target)
             return True
         position = group[0][1]
         block = target[position * BLOCK_BYTES : (position + 1) * BLOCK_BYTES]
@@ -172,7 +174,7 @@ class Window:
             block[:] = self.cipher.decrypt(first + position, block)
         return True
 
-    def _put(self, group: Group, data: Buffer, first: int, target: memoryview) -> None:
+    def _copy_group(self, group: Group, data: Buffer, first: int, target: memoryview) -> None:
         """Copy a group's blocks from `data` to their positions in `target`."""
         view, base, cipher = memoryview(data), group[0][0], self.cipher
         for address, position in group:
@@ -182,7 +184,7 @@ class Window:
                 block = memoryview(cipher.decrypt(first + position, block))
             target[low : low + BLOCK_BYTES] = block
 
-    def _stored(self, block: int, count: int) -> list[Run]:
+    def _data_runs(self, block: int, count: int) -> list[Run]:
         return [run for run in self.progress.map.runs(block, count) if holds_data(run.address)]
 
     async def _fetch(self, run: Run, target: memoryview, first: int) -> None:
@@ -202,7 +204,7 @@ class Window:
         for _ in range(TRIES):
             self.reader.evict(run.object_number)
             moved = [
-                moved_run for moved_run in self._stored(run.block, run.length) if moved_run.data
+                moved_run for moved_run in self._data_runs(run.block, run.length) if moved_run.data
             ]
             try:
                 for moved_run in moved:
@@ -219,7 +221,7 @@ class Window:
 
     # -- Read-ahead -------------------------------------------------------------------------------
 
-    def follow(self, block: int, count: int, end: int) -> None:
+    def read_ahead(self, block: int, count: int, end: int) -> None:
         """Record a read, and prefetch the next blocks if it continues an earlier one.
 
         The distance grows with the length of the sequence, and two adjacent reads alone prefetch
@@ -247,7 +249,7 @@ class Window:
         """Load a run's chunks into the cache, leaving errors to the actual read."""
         with contextlib.suppress(RingstackError):
             async with asyncio.TaskGroup() as group:
-                for run in self._stored(block, count)[:FETCH_CONCURRENCY]:
+                for run in self._data_runs(block, count)[:FETCH_CONCURRENCY]:
                     group.create_task(self._load(run))
 
     async def _load(self, run: Run) -> None:

@@ -16,10 +16,10 @@ from typing import NamedTuple
 from core.env import Buffer
 from core.errors import NotFound
 from store.contract import LocalReader
-from volume.branch import BranchTable, Row, entry_name
+from volume.branch import BranchRow, BranchTable, entry_name
 from volume.contract import BLOCK_BYTES
 from volume.entry import Entry
-from volume.objects import DATA_MARK, Objects, Piece
+from volume.objects import DATA_MARK, Objects, VolumeObject
 
 CHUNK_BYTES = 64 * 1024
 # Reads of at least this size bypass the cache, unless it already has part of them.
@@ -30,7 +30,7 @@ TRIES = 2
 Key = tuple[int, int]  # Entry number and chunk index.
 
 
-class Part(NamedTuple):
+class EntryRange(NamedTuple):
     """Bytes [start, start+length) of an entry."""
 
     number: int
@@ -45,7 +45,7 @@ class Reader:
         self._objects = objects
         self._cache_bytes = cache_bytes
         self._pieces_max = pieces_max
-        self._pieces: OrderedDict[int, Piece] = OrderedDict()
+        self._pieces: OrderedDict[int, VolumeObject] = OrderedDict()
         self._local_readers: dict[int, LocalReader] = {}  # Local readers for the cached objects.
         self._chunks: OrderedDict[Key, bytes] = OrderedDict()
         self._cached_bytes = 0
@@ -58,7 +58,7 @@ class Reader:
         self._chunks.clear()
         self._cached_bytes = 0
 
-    async def piece(self, row: Row, number: int) -> Piece:
+    async def piece(self, row: BranchRow, number: int) -> VolumeObject:
         """Return an entry's object, or raise NotFound."""
         cached = self._pieces.get(number)
         if cached is None:
@@ -68,23 +68,25 @@ class Reader:
             self._pieces.move_to_end(number)
         return cached
 
-    def holds(self, number: int) -> bool:
+    def is_cached_inline(self, number: int) -> bool:
         """Return True if the entry is a small object whose whole body is cached."""
         piece = self._pieces.get(number)
         return piece is not None and piece.inline is not None
 
-    def remember(self, row: Row, entry: Entry, body: bytes) -> None:
+    def cache_entry(self, row: BranchRow, entry: Entry, body: bytes) -> None:
         """Cache a small object that was just stored, because compaction will soon read it."""
         number = entry.sequence
         name = entry_name(row, number)
-        self._cache_piece(number, Piece(row.volume, name, len(body), DATA_MARK, "", body, entry))
+        self._cache_piece(
+            number, VolumeObject(row.volume, name, len(body), DATA_MARK, "", body, entry)
+        )
 
-    def _cache_piece(self, number: int, piece: Piece) -> None:
+    def _cache_piece(self, number: int, piece: VolumeObject) -> None:
         self._pieces[number] = piece
         if len(self._pieces) > self._pieces_max:
             self._local_readers.pop(self._pieces.popitem(last=False)[0], None)
 
-    async def fetch(self, row: Row, number: int, offset: int, target: memoryview) -> None:
+    async def fetch(self, row: BranchRow, number: int, offset: int, target: memoryview) -> None:
         """Copy blocks from block `offset` into `target`, or raise NotFound if deleted."""
         start, length = offset * BLOCK_BYTES, len(target)
         piece = await self.piece(row, number)
@@ -92,14 +94,14 @@ class Reader:
             target[:] = piece.inline[start : start + length]
             return
         first, last = start // CHUNK_BYTES, (start + length - 1) // CHUNK_BYTES
-        if self._copy(number, start, target):
+        if self._copy_from_cache(number, start, target):
             return
         if length < CHUNK_BYTES and self.fill(number, start, target):
             return
-        large = length >= DIRECT_BYTES and not self._any(number, first, last)
+        large = length >= DIRECT_BYTES and not self._has_any_chunk(number, first, last)
         for _ in range(0 if large else TRIES):
             await self.load(piece, number, first, last)
-            if self._copy(number, start, target):
+            if self._copy_from_cache(number, start, target):
                 return
         target[:] = await self._objects.read(piece, start, length)
 
@@ -118,14 +120,16 @@ class Reader:
                 return True
             local_reader = self._objects.local_reader(piece)
             if local_reader is None:
-                return self._copy(number, start, target)
+                return self._copy_from_cache(number, start, target)
             self._local_readers[number] = local_reader
         filled = local_reader.fill(start, target)
         if local_reader.lost:
             del self._local_readers[number]
         return filled
 
-    async def read_parts(self, table: BranchTable, requests: Sequence[Part]) -> list[Buffer | None]:
+    async def read_parts(
+        self, table: BranchTable, requests: Sequence[EntryRange]
+    ) -> list[Buffer | None]:
         """Read small parts of many entries in few calls.
 
         A result is None if that part must be fetched individually.
@@ -133,8 +137,8 @@ class Reader:
         pieces = await self._find(
             {request.number: table.row(request.number) for request in requests}
         )
-        results: dict[Part, Buffer | None] = {}
-        remote: list[Part] = []
+        results: dict[EntryRange, Buffer | None] = {}
+        remote: list[EntryRange] = []
         for request in requests:
             piece = pieces.get(request.number)
             if piece is None:
@@ -147,12 +151,12 @@ class Reader:
         results.update(zip(remote, await self._objects.read_byte_ranges(parts), strict=True))
         return [results.get(request) for request in requests]
 
-    async def _find(self, rows: Mapping[int, Row]) -> dict[int, Piece]:
+    async def _find(self, rows: Mapping[int, BranchRow]) -> dict[int, VolumeObject]:
         """Look up objects by entry number, omitting deleted ones."""
-        pieces: dict[int, Piece] = {}
+        pieces: dict[int, VolumeObject] = {}
         limit = asyncio.Semaphore(LOOKUP_CONCURRENCY)
 
-        async def find(number: int, row: Row) -> None:
+        async def find(number: int, row: BranchRow) -> None:
             async with limit:
                 with contextlib.suppress(NotFound):
                     pieces[number] = await self.piece(row, number)
@@ -169,7 +173,7 @@ class Reader:
             await asyncio.gather(*missing)
         return pieces
 
-    async def read_large(self, table: BranchTable, part: Part) -> Buffer | None:
+    async def read_large(self, table: BranchTable, part: EntryRange) -> Buffer | None:
         """Read a large part of an entry, or return None if the object was deleted.
 
         The data is copied only if some of it is cached.
@@ -179,7 +183,7 @@ class Reader:
         try:
             piece = await self.piece(row, number)
             first, last = start // CHUNK_BYTES, (start + length - 1) // CHUNK_BYTES
-            if piece.inline is None and not self._any(number, first, last):
+            if piece.inline is None and not self._has_any_chunk(number, first, last):
                 return await self._objects.read(piece, start, length)
             target = bytearray(length)
             await self.fetch(row, number, start // BLOCK_BYTES, memoryview(target))
@@ -187,12 +191,12 @@ class Reader:
             return None
         return target
 
-    def _any(self, number: int, first: int, last: int) -> bool:
+    def _has_any_chunk(self, number: int, first: int, last: int) -> bool:
         """Return True if any chunk in [first, last] is cached or being fetched."""
         keys = [(number, chunk) for chunk in range(first, last + 1)]
         return any(key in self._chunks or key in self._pending for key in keys)
 
-    def _copy(self, number: int, start: int, target: bytearray | memoryview) -> bool:
+    def _copy_from_cache(self, number: int, start: int, target: bytearray | memoryview) -> bool:
         """Fill `target` from cached chunks, or return False if one is missing."""
         length = len(target)
         first, last = start // CHUNK_BYTES, (start + length - 1) // CHUNK_BYTES
@@ -209,7 +213,7 @@ class Reader:
             target[low - start : high - start] = data[low - base : high - base]
         return True
 
-    async def load(self, piece: Piece, number: int, first: int, last: int) -> None:
+    async def load(self, piece: VolumeObject, number: int, first: int, last: int) -> None:
         """Load chunks [first, last] into the cache, reading adjacent ones together."""
         waiting: list[asyncio.Future[None]] = []
         run: list[int] = []
@@ -224,7 +228,7 @@ class Reader:
             if not run:
                 runs.append(run)
             run.append(chunk)
-        started = [(self._begin(number, chunk_run), chunk_run) for chunk_run in runs]
+        started = [(self._begin_fetch(number, chunk_run), chunk_run) for chunk_run in runs]
         try:
             reads = [self._read(piece, number, chunk_run) for chunk_run in runs]
             if len(reads) == 1 and not waiting:
@@ -233,16 +237,16 @@ class Reader:
                 await asyncio.gather(*reads, *waiting)
         finally:
             for future, chunks in started:
-                self._end(number, chunks, future)
+                self._end_fetch(number, chunks, future)
 
-    def _begin(self, number: int, chunks: list[int]) -> asyncio.Future[None]:
+    def _begin_fetch(self, number: int, chunks: list[int]) -> asyncio.Future[None]:
         """Mark chunks as being fetched, so that other readers wait for them."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         for chunk in chunks:
             self._pending[number, chunk] = future
         return future
 
-    def _end(self, number: int, chunks: list[int], future: asyncio.Future[None]) -> None:
+    def _end_fetch(self, number: int, chunks: list[int], future: asyncio.Future[None]) -> None:
         """Wake the waiters, which recheck the cache and fetch the chunks if necessary."""
         for chunk in chunks:
             if self._pending.get((number, chunk)) is future:
@@ -250,7 +254,7 @@ class Reader:
         if not future.done():
             future.set_result(None)
 
-    async def _read(self, piece: Piece, number: int, chunks: list[int]) -> None:
+    async def _read(self, piece: VolumeObject, number: int, chunks: list[int]) -> None:
         start = chunks[0] * CHUNK_BYTES
         length = min(len(chunks) * CHUNK_BYTES, piece.size - start)
         try:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Sequence
 from typing import NamedTuple
 
 from core.errors import Corrupt, NotFound
-from volume.branch import BranchTable, Row, entry_name
+from volume.branch import BranchRow, BranchTable, entry_name
 from volume.checkpoint import (
     TRAILER_BYTES,
     LeafAddress,
@@ -25,9 +25,9 @@ from volume.entry import END, Entry, decode_footer, footer_bytes
 from volume.extent_map import ExtentMap
 from volume.leaf import Leaf
 from volume.log_state import Progress
-from volume.objects import Objects, Piece
+from volume.objects import Objects, VolumeObject
 from volume.space_accounting import Ledger
-from volume.state import Checkpoint, Part, State
+from volume.state import Checkpoint, CheckpointPart, VolumeState
 from volume.tuning import Tuning
 
 TAIL_BYTES = 64 * 1024
@@ -35,7 +35,7 @@ LEAF_CONCURRENCY = 8
 NO_CONTAINER = "NoSuchContainer"
 
 
-class End(NamedTuple):
+class ReplayLimit(NamedTuple):
     """Where replay stops: at a position, or before the first entry after a time."""
 
     position: int | None
@@ -64,7 +64,7 @@ class LocatedEntry(NamedTuple):
     """A log entry and the object that stores it."""
 
     entry: Entry
-    piece: Piece
+    piece: VolumeObject
 
 
 class Recovery:
@@ -76,7 +76,7 @@ class Recovery:
 
     # -- Entries ----------------------------------------------------------------------------------
 
-    async def entry(self, row: Row, sequence: int) -> Entry | None:
+    async def entry(self, row: BranchRow, sequence: int) -> Entry | None:
         """Return a log entry, or None if it does not exist.
 
         Raises:
@@ -87,14 +87,14 @@ class Recovery:
         return None if located is None else located.entry
 
     async def located_entry(
-        self, lookup: Awaitable[Piece], row: Row, sequence: int
+        self, lookup: Awaitable[VolumeObject], row: BranchRow, sequence: int
     ) -> LocatedEntry | None:
         """Await an object lookup and return the entry with its object, or None if missing."""
         try:
             piece = await lookup
             if isinstance(piece.handle, Entry):
                 return LocatedEntry(piece.handle, piece)
-            entry = decode_footer(await self._tail(piece, TAIL_BYTES, footer_bytes))
+            entry = decode_footer(await self._read_tail(piece, TAIL_BYTES, footer_bytes))
         except NotFound as error:
             if error.code == NO_CONTAINER:
                 raise
@@ -106,7 +106,9 @@ class Recovery:
             )
         return LocatedEntry(entry, piece)
 
-    async def _tail(self, piece: Piece, guess: int, measure: object) -> bytes | memoryview:
+    async def _read_tail(
+        self, piece: VolumeObject, guess: int, measure: object
+    ) -> bytes | memoryview:
         """Read an object's tail, extending the read to the length that `measure` returns."""
         if piece.inline is not None:
             return piece.inline
@@ -120,9 +122,9 @@ class Recovery:
 
     # -- Whole logs -------------------------------------------------------------------------------
 
-    async def at(
+    async def recover(
         self,
-        state: State,
+        state: VolumeState,
         checkpoint: Checkpoint,
         until: int | None,
         *,
@@ -134,7 +136,7 @@ class Recovery:
             Corrupt: The log or checkpoint is damaged.
             NotFound: A required object was deleted meanwhile.
         """
-        progress, leaves = await self._base(state, checkpoint)
+        progress, leaves = await self._load_base(state, checkpoint)
         base_runs, tail = 0, list[Entry]()
         for part in checkpoint.deltas:
             tail = list(decode_delta(await self._read_object(part)))
@@ -146,39 +148,39 @@ class Recovery:
                 "BadCheckpoint", f"a checkpoint of {state.id} ends at an unexpected position"
             )
         fresh: list[Entry] = []
-        table = await self._replay(state, progress, End(until, time_us), fresh)
+        table = await self._replay(state, progress, ReplayLimit(until, time_us), fresh)
         return Recovered(progress, table, leaves, base_runs, fresh, tail)
 
-    async def _read_object(self, part: Part) -> bytes | memoryview:
+    async def _read_object(self, part: CheckpointPart) -> bytes | memoryview:
         piece = await self._objects.find(part.volume, part.name)
         if piece.inline is not None:
             return piece.inline
         return await self._objects.read(piece, 0, piece.size)
 
-    async def _base(
-        self, state: State, checkpoint: Checkpoint
+    async def _load_base(
+        self, state: VolumeState, checkpoint: Checkpoint
     ) -> tuple[Progress, dict[int, LeafAddress]]:
         extents = ExtentMap(self._tuning.leaf_blocks)
         if checkpoint.base is None:
             start = state.rows[0].first - 1
             return Progress(extents, Ledger(state.first), start, 0), {}
         piece = await self._objects.find(checkpoint.base.volume, checkpoint.base.name)
-        root = decode_root(await self._tail(piece, TAIL_BYTES, root_bytes))
+        root = decode_root(await self._read_tail(piece, TAIL_BYTES, root_bytes))
         extents = ExtentMap(root.leaf_blocks)
         addresses = root.leaf_addresses()
-        await self._leaves(extents, addresses)
+        await self._load_leaves(extents, addresses)
         progress = Progress(extents, _ledger(state, root, extents), root.position, root.size)
         progress.time_us = root.time_us
         return progress, addresses
 
-    async def _leaves(self, extents: ExtentMap, addresses: dict[int, LeafAddress]) -> None:
+    async def _load_leaves(self, extents: ExtentMap, addresses: dict[int, LeafAddress]) -> None:
         """Load all leaves, reading adjacent ones of an object together."""
-        by_part: dict[Part, list[tuple[int, LeafAddress]]] = {}
+        by_part: dict[CheckpointPart, list[tuple[int, LeafAddress]]] = {}
         for number, address in addresses.items():
             by_part.setdefault(address.part, []).append((number, address))
         limit = asyncio.Semaphore(LEAF_CONCURRENCY)
 
-        async def take(part: Part, group: Sequence[tuple[int, LeafAddress]]) -> None:
+        async def take(part: CheckpointPart, group: Sequence[tuple[int, LeafAddress]]) -> None:
             async with limit:
                 piece = await self._objects.find(part.volume, part.name)
                 start = group[0][1].start
@@ -197,7 +199,7 @@ class Recovery:
         await asyncio.gather(*(take(part, group) for part, group in groups))
 
     async def _replay(
-        self, state: State, progress: Progress, end: End, fresh: list[Entry]
+        self, state: VolumeState, progress: Progress, end: ReplayLimit, fresh: list[Entry]
     ) -> BranchTable:
         """Apply entries in order until `end` or the first missing entry."""
         table = BranchTable(state.rows)
@@ -220,15 +222,15 @@ class Recovery:
                 progress.apply(entry)
                 fresh.append(entry)
                 if entry.kind == END and table.end_of(first) is None:
-                    row = Row(entry.sequence + 1, state.id, entry.successor)
+                    row = BranchRow(entry.sequence + 1, state.id, entry.successor)
                     table = table.extended(row)
                     break
         return table
 
 
-def _ledger(state: State, root: Root, extents: ExtentMap) -> Ledger:
+def _ledger(state: VolumeState, root: Root, extents: ExtentMap) -> Ledger:
     """Return the volume's ledger, or an empty one if the checkpoint is a parent's."""
-    live = extents.live()
+    live = extents.live_counts()
     ledger = Ledger.decode(root.ledger, live)
     return ledger if ledger.first == state.first else Ledger(state.first)
 

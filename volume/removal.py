@@ -15,7 +15,7 @@ from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
 from volume.context import VolumeContext
 from volume.contract import Overtaken
 from volume.log_tail import find_end
-from volume.state import CLONE, SNAPSHOT, Pin, State, changed, needs_parent, without_pin
+from volume.state import CLONE, SNAPSHOT, Pin, VolumeState, needs_parent, next_state, without_pin
 from volume.state_store import STATE
 from volume.takeover import close_branch
 from volume.unpin import unpin
@@ -45,7 +45,7 @@ async def delete(context: VolumeContext, volume_id: str, after: str = "") -> Non
             closed = await close_branch(context, end, loaded.state.size, only=only)
             rows, position = closed.end.table.rows, closed.end.position
             await context.states.swap(
-                loaded, changed(loaded.state, deleted=True, rows=rows, position=position)
+                loaded, next_state(loaded.state, deleted=True, rows=rows, position=position)
             )
             break
         except (PreconditionFailed, UnknownOutcome, Overtaken):
@@ -57,7 +57,7 @@ async def delete(context: VolumeContext, volume_id: str, after: str = "") -> Non
     await purge(context, volume_id)
 
 
-def _check_no_snapshots(state: State) -> None:
+def _check_no_snapshots(state: VolumeState) -> None:
     if any(pin.kind == SNAPSHOT for pin in state.pins):
         raise Conflict("HasSnapshots", f"volume {state.id} has snapshots")
 
@@ -68,20 +68,20 @@ async def purge(context: VolumeContext, volume_id: str) -> None:
         state = (await context.states.load(volume_id)).state
     except NotFound:
         with contextlib.suppress(NotFound):
-            await _drop(context, volume_id)
+            await _delete_container(context, volume_id)
         return
     if not state.deleted or await clones_of(context, state):
         return
-    await _empty(context, volume_id, keep=STATE)
+    await _delete_objects(context, volume_id, keep=STATE)
     if state.key_id:
         await context.keys.release(state.key_id, volume_id)
     if state.parent is not None:
         await _unpin_parent(context, state.parent, volume_id)
     await context.states.remove(volume_id)
-    await _drop(context, volume_id)
+    await _delete_container(context, volume_id)
 
 
-async def clones_of(context: VolumeContext, state: State) -> list[Pin]:
+async def clones_of(context: VolumeContext, state: VolumeState) -> list[Pin]:
     """Return the pins of clones that need this volume, dropping abandoned ones.
 
     A late clone stores its state and then checks its pin. This function removes the pin and then
@@ -101,9 +101,9 @@ async def clones_of(context: VolumeContext, state: State) -> list[Pin]:
     return needed
 
 
-def _with_clone(state: State, pin: Pin) -> State:
+def _with_clone(state: VolumeState, pin: Pin) -> VolumeState:
     is_pinned = state.pin(pin.kind, pin.id) is not None
-    return state if is_pinned else changed(state, pins=(*state.pins, pin))
+    return state if is_pinned else next_state(state, pins=(*state.pins, pin))
 
 
 async def confirm_clone(context: VolumeContext, volume_id: str, parent: str) -> None:
@@ -128,7 +128,7 @@ async def _is_clone(context: VolumeContext, volume_id: str, parent: str) -> bool
         return False
 
 
-async def _empty(context: VolumeContext, volume_id: str, *, keep: str = "") -> None:
+async def _delete_objects(context: VolumeContext, volume_id: str, *, keep: str = "") -> None:
     """Delete all of a volume's objects except the one named `keep`."""
     limit = asyncio.Semaphore(context.tuning.remove_concurrency)
 
@@ -145,14 +145,14 @@ async def _empty(context: VolumeContext, volume_id: str, *, keep: str = "") -> N
         after = names[-1]
 
 
-async def _drop(context: VolumeContext, volume_id: str) -> None:
+async def _delete_container(context: VolumeContext, volume_id: str) -> None:
     """Delete the container, first removing objects that a fenced writer still added."""
     for attempt in range(TRIES):
         try:
             await context.objects.drop(volume_id)
             return
         except Conflict:
-            await _empty(context, volume_id)
+            await _delete_objects(context, volume_id)
             await asyncio.sleep(0.01 * attempt)
     raise UnknownOutcome(
         "NotEmpty",
@@ -177,8 +177,8 @@ async def release_parent(context: VolumeContext, volume_id: str) -> None:
     if state.parent is None or needs_parent(state) or state.deleted:
         return
     await _unpin_parent(context, state.parent, volume_id)
-    await context.states.change(volume_id, _orphaned)
+    await context.states.change(volume_id, _without_parent)
 
 
-def _orphaned(state: State) -> State:
-    return state if state.parent is None else changed(state, parent=None)
+def _without_parent(state: VolumeState) -> VolumeState:
+    return state if state.parent is None else next_state(state, parent=None)

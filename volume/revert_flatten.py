@@ -13,7 +13,7 @@ from volume.disk import LogDisk
 from volume.log_state import Progress
 from volume.log_tail import LogEnd
 from volume.recovery import Recovered
-from volume.state import Checkpoint, Revert, State, changed, parts_of
+from volume.state import Checkpoint, Revert, VolumeState, next_state, parts_of
 from volume.state_store import VersionedState
 from volume.takeover import close_branch
 
@@ -34,22 +34,22 @@ async def revert(
     """
     state = loaded.state
     pin = state.snapshot(snapshot_id)
-    head = await context.recovery.at(state, state.newest, None)
+    head = await context.recovery.recover(state, state.newest, None)
     end = LogEnd(head.progress.position, head.table)
     closed = await close_branch(context, end, head.progress.size, only=only)
     for entry in closed.entries:
         head.progress.apply(entry)
-    target = await context.recovery.at(state, pin.checkpoint, pin.position)
+    target = await context.recovery.recover(state, pin.checkpoint, pin.position)
     position = closed.end.position
     ledger, extents = head.progress.ledger, target.progress.map
-    ledger.rebase(extents.live(), position)
+    ledger.rebase(extents.live_counts(), position)
     extents.dirty = set(extents.leaves)
     progress = Progress(extents, ledger, position, pin.size)
     progress.time_us = context.env.wall_us()
     reverted = Recovered(progress, closed.end.table, {}, 0, [], [])
     base = await Checkpointer(context, state.id, reverted, state.newest).store([], base=True)
     retained = state.checkpoints if state.retention_s else ()
-    new_state = changed(
+    new_state = next_state(
         state,
         rows=closed.end.table.rows,
         checkpoints=(*retained, base),
@@ -65,15 +65,15 @@ async def revert(
 
 async def flatten(context: VolumeContext, volume_id: str, disk: LogDisk) -> None:
     """Copy all data from parent objects, and store a map independent of them."""
-    await disk.upkeep.stop()
-    position = await disk.upkeep.copy_foreign()
-    before = await disk.upkeep.checkpoint(base=True)
+    await disk.maintenance.stop()
+    position = await disk.maintenance.copy_parent_data()
+    before = await disk.maintenance.checkpoint(base=True)
 
-    def change(state: State) -> State:
+    def change(state: VolumeState) -> VolumeState:
         if state.deleted:
             raise NotFound("NoSuchVolume", f"volume {volume_id} has been deleted")
         newest: Checkpoint = state.newest
-        return changed(
+        return next_state(
             state,
             flattened=position,
             horizon=max(state.horizon, position),
@@ -84,7 +84,7 @@ async def flatten(context: VolumeContext, volume_id: str, disk: LogDisk) -> None
     await drop_parts(context, before, after)
 
 
-async def drop_parts(context: VolumeContext, before: State, after: State) -> None:
+async def drop_parts(context: VolumeContext, before: VolumeState, after: VolumeState) -> None:
     """Delete the checkpoint objects that `before` needed and `after` does not."""
     for part in parts_of([before]) - parts_of([after]):
         if part.volume == after.id:

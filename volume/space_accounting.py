@@ -49,7 +49,7 @@ class _Page:
         self.live: NDArray[np.uint16] = np.zeros(PAGE, np.uint16)
 
 
-class Objects(NamedTuple):
+class ObjectCounts(NamedTuple):
     """Parallel arrays of existing objects: numbers, data blocks and live blocks."""
 
     numbers: Numbers
@@ -116,12 +116,12 @@ class Ledger:
         page = self._pages.get(number // PAGE)
         return 0 if page is None else int(page.live[number % PAGE])
 
-    def moved(self, number: int) -> bool:
+    def is_moved(self, number: int) -> bool:
         """Return True if the garbage collector wrote the object."""
         page = self._pages.get(number // PAGE)
         return page is not None and bool(page.sizes[number % PAGE] & _MOVED)
 
-    def gained(self, number: int, count: int) -> None:
+    def add_live(self, number: int, count: int) -> None:
         """Record that the map references `count` more blocks of an object."""
         if number < self.first or not count:
             return
@@ -130,7 +130,7 @@ class Ledger:
         if self.dead_since.pop(number, None) is not None:
             self.dead_blocks -= self._size(number)
 
-    def lost(self, displaced: Mapping[int, int], position: int) -> None:
+    def remove_live(self, displaced: Mapping[int, int], position: int) -> None:
         """Record that entry `position` displaced the given blocks of each object."""
         for number, count in displaced.items():
             if number < self.first:
@@ -144,7 +144,7 @@ class Ledger:
                 self.dead_since[number] = position
                 self.dead_blocks += self._size(number)
 
-    def removed(self, number: int) -> None:
+    def remove_entry(self, number: int) -> None:
         """Record that an object was deleted."""
         page = self._pages.get(number // PAGE)
         if page is None or not page.sizes[number % PAGE]:
@@ -175,7 +175,7 @@ class Ledger:
             free &= ~((numbers <= pin.position) & reads)
         return [int(number) for number in np.sort(numbers[free])]
 
-    def objects(self, low: int, high: int) -> Objects:
+    def objects(self, low: int, high: int) -> ObjectCounts:
         """Return the objects with numbers in [low, high), in order."""
         numbers, sizes, live = [], [], []
         for at in sorted(self._pages):
@@ -191,8 +191,8 @@ class Ledger:
             live.append(page.live[indexes].astype(np.int64))
         if not numbers:
             none = np.zeros(0, np.int64)
-            return Objects(none, none, none)
-        return Objects(np.concatenate(numbers), np.concatenate(sizes), np.concatenate(live))
+            return ObjectCounts(none, none, none)
+        return ObjectCounts(np.concatenate(numbers), np.concatenate(sizes), np.concatenate(live))
 
     def any_in(self, low: int, high: int) -> bool:
         """Return True if any object has a number in [low, high)."""

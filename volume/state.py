@@ -14,7 +14,7 @@ from collections.abc import Iterable
 import msgspec
 
 from core.errors import Conflict, Corrupt, NotFound
-from volume.branch import Row
+from volume.branch import BranchRow
 from volume.contract import Overtaken, SnapshotInfo, VolumeInfo
 from volume.space_accounting import RetainedPosition
 
@@ -22,7 +22,7 @@ SNAPSHOT, CLONE, VIEW = "snapshot", "clone", "view"
 VERSION = 1
 
 
-class Part(msgspec.Struct, array_like=True, frozen=True):
+class CheckpointPart(msgspec.Struct, array_like=True, frozen=True):
     """The name of one object of a checkpoint."""
 
     volume: str
@@ -38,9 +38,9 @@ class Checkpoint(msgspec.Struct, array_like=True, frozen=True):
 
     position: int
     time_us: int
-    base: Part | None = None
-    deltas: tuple[Part, ...] = ()
-    parts: tuple[Part, ...] = ()
+    base: CheckpointPart | None = None
+    deltas: tuple[CheckpointPart, ...] = ()
+    parts: tuple[CheckpointPart, ...] = ()
 
 
 class Pin(msgspec.Struct, array_like=True, frozen=True):
@@ -73,7 +73,7 @@ class Revert(msgspec.Struct, array_like=True, frozen=True):
     end: int
 
 
-class State(msgspec.Struct, array_like=True, frozen=True):
+class VolumeState(msgspec.Struct, array_like=True, frozen=True):
     """The complete state of a volume.
 
     Attributes:
@@ -88,7 +88,7 @@ class State(msgspec.Struct, array_like=True, frozen=True):
     size: int
     created_us: int
     policy: str
-    rows: tuple[Row, ...]
+    rows: tuple[BranchRow, ...]
     checkpoints: tuple[Checkpoint, ...]
     turn: int = 0
     position: int = 0
@@ -128,7 +128,7 @@ class State(msgspec.Struct, array_like=True, frozen=True):
         if after and after != self.writer:
             raise Overtaken(self.id)
 
-    def is_of(self, service: str) -> bool:
+    def is_visible_to(self, service: str) -> bool:
         """Return True if `service` sees the volume. The operator, "", sees all volumes."""
         return not service or self.service in {"", service}
 
@@ -173,15 +173,15 @@ def snapshot_info(pin: Pin) -> SnapshotInfo:
     return SnapshotInfo(pin.id, pin.position, pin.size, pin.created_us)
 
 
-def encode_state(state: State) -> bytes:
+def encode_state(state: VolumeState) -> bytes:
     """Encode a state as msgpack."""
     return msgspec.msgpack.encode(state)
 
 
-_decoder = msgspec.msgpack.Decoder(State)
+_decoder = msgspec.msgpack.Decoder(VolumeState)
 
 
-def decode_state(raw: bytes | memoryview) -> State:
+def decode_state(raw: bytes | memoryview) -> VolumeState:
     """Decode and validate a state, or raise Corrupt("BadState")."""
     try:
         state = _decoder.decode(raw)
@@ -199,12 +199,12 @@ def decode_state(raw: bytes | memoryview) -> State:
 # -- State changes --------------------------------------------------------------------------------
 
 
-def changed(state: State, **fields: object) -> State:
+def next_state(state: VolumeState, **fields: object) -> VolumeState:
     """Return the next state, with `fields` replaced and `turn` incremented."""
     return msgspec.structs.replace(state, turn=state.turn + 1, **fields)
 
 
-def with_pin(state: State, pin: Pin) -> State:
+def with_pin(state: VolumeState, pin: Pin) -> VolumeState:
     """Return the state with a pin added.
 
     Adding the same pin ID again does nothing.
@@ -219,37 +219,37 @@ def with_pin(state: State, pin: Pin) -> State:
         raise Conflict(
             "Passed", f"position {pin.position} of volume {state.id} is no longer retained"
         )
-    return changed(state, pins=(*state.pins, pin), position=max(state.position, pin.position))
+    return next_state(state, pins=(*state.pins, pin), position=max(state.position, pin.position))
 
 
-def without_pin(state: State, kind: str, pin_id: str) -> State:
+def without_pin(state: VolumeState, kind: str, pin_id: str) -> VolumeState:
     """Return the state without the given pin."""
     remaining = tuple(pin for pin in state.pins if (pin.kind, pin.id) != (kind, pin_id))
-    return state if len(remaining) == len(state.pins) else changed(state, pins=remaining)
+    return state if len(remaining) == len(state.pins) else next_state(state, pins=remaining)
 
 
-def without_expired(state: State, now_us: int) -> State:
+def without_expired(state: VolumeState, now_us: int) -> VolumeState:
     """Return the state without the pins of expired views."""
     remaining = tuple(pin for pin in state.pins if not pin.expires_us or pin.expires_us > now_us)
-    return state if len(remaining) == len(state.pins) else changed(state, pins=remaining)
+    return state if len(remaining) == len(state.pins) else next_state(state, pins=remaining)
 
 
-def grown(state: State, size: int) -> State:
+def with_size(state: VolumeState, size: int) -> VolumeState:
     """Return the state with a new size. A smaller one raises Conflict("Shrink")."""
     if size < state.size:
         raise Conflict(
             "Shrink",
             f"volume {state.id} cannot shrink below its current size of {state.size} bytes",
         )
-    return state if size == state.size else changed(state, size=size)
+    return state if size == state.size else next_state(state, size=size)
 
 
-def retained_positions(state: State) -> list[RetainedPosition]:
+def retained_positions(state: VolumeState) -> list[RetainedPosition]:
     """Return the pinned positions, which object deletion must keep readable."""
     return [RetainedPosition(pin.position, pin.checkpoint.position) for pin in state.pins]
 
 
-def needs_parent(state: State) -> bool:
+def needs_parent(state: VolumeState) -> bool:
     """Return True if the volume or one of its pins still reads parent objects."""
     if state.parent is None:
         return False
@@ -258,9 +258,9 @@ def needs_parent(state: State) -> bool:
     return any(part.volume != state.id for part in parts_of([state]))
 
 
-def parts_of(states: Iterable[State]) -> set[Part]:
+def parts_of(states: Iterable[VolumeState]) -> set[CheckpointPart]:
     """Return every checkpoint object that the given states need."""
-    needed: set[Part] = set()
+    needed: set[CheckpointPart] = set()
     for state in states:
         for checkpoint in [*state.checkpoints, *(pin.checkpoint for pin in state.pins)]:
             needed.update(checkpoint.parts)

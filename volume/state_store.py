@@ -7,24 +7,24 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from core.errors import NotFound, PreconditionFailed, UnknownOutcome
-from volume.objects import Objects, Piece
-from volume.state import State, decode_state, encode_state
+from volume.objects import Objects, VolumeObject
+from volume.state import VolumeState, decode_state, encode_state
 
 STATE = "state"
 TRIES = 40
 PAUSE_S = 0.05
 
-Change = Callable[[State], State]
+Change = Callable[[VolumeState], VolumeState]
 
 
 class VersionedState(NamedTuple):
     """A state and the tag needed to replace it by compare-and-swap."""
 
-    state: State
+    state: VolumeState
     tag: str
 
 
-class States:
+class StateStore:
     """Access to the state record of every volume."""
 
     def __init__(self, objects: Objects) -> None:
@@ -44,11 +44,11 @@ class States:
             raise NotFound("NoSuchVolume", f"there is no volume {volume_id}") from None
         return VersionedState(decode_state(raw), piece.tag)
 
-    async def add(self, state: State) -> None:
+    async def add(self, state: VolumeState) -> None:
         """Store a volume's first state, or raise PreconditionFailed if it has one."""
         await self._objects.add(state.id, STATE, encode_state(state), STATE)
 
-    async def swap(self, expected: VersionedState, state: State) -> VersionedState:
+    async def swap(self, expected: VersionedState, state: VolumeState) -> VersionedState:
         """Replace the state if it still equals `expected`.
 
         Raises:
@@ -65,7 +65,7 @@ class States:
             return current
         return await self.load(state.id)
 
-    async def change(self, volume_id: str, change: Change) -> State:
+    async def change(self, volume_id: str, change: Change) -> VolumeState:
         """Apply an idempotent change, retrying on conflict. Its exceptions propagate."""
         for attempt in range(TRIES):
             loaded = await self.load(volume_id)
@@ -88,7 +88,7 @@ class States:
         await self._objects.remove(volume_id, STATE)
 
 
-async def _body(objects: Objects, piece: Piece) -> bytes | memoryview:
+async def _body(objects: Objects, piece: VolumeObject) -> bytes | memoryview:
     if piece.inline is not None:
         return piece.inline
     return await objects.read(piece, 0, piece.size)

@@ -16,19 +16,19 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from core.errors import NotFound, PreconditionFailed, UnknownOutcome
-from volume.branch import Row, entry_name
+from volume.branch import BranchRow, entry_name
 from volume.context import VolumeContext
 from volume.contract import Overtaken
 from volume.entry import END, Entry, encode_footer
 from volume.log_tail import LogEnd
-from volume.state import changed
+from volume.state import next_state
 from volume.state_store import VersionedState
 
 END_MARK = "end"
 BRANCH_ID_BYTES = 8
 
 
-class Closed(NamedTuple):
+class ClosedBranch(NamedTuple):
     """Result of closing a branch: the entries up to its END entry, and the new end of the log."""
 
     entries: list[Entry]
@@ -42,7 +42,7 @@ def new_branch(context: VolumeContext) -> str:
 
 async def close_branch(
     context: VolumeContext, end: LogEnd, size: int, *, only: VersionedState | None = None
-) -> Closed:
+) -> ClosedBranch:
     """Close the log after its last entry.
 
     With `only`, just the writer named in that state may be fenced. If there is a later writer, the
@@ -53,29 +53,29 @@ async def close_branch(
         Unavailable: The store does not respond.
     """
     if only is not None and end.table.last.branch != only.state.writer:
-        await context.states.swap(only, changed(only.state, rows=end.table.rows))
+        await context.states.swap(only, next_state(only.state, rows=end.table.rows))
         raise Overtaken(only.state.id)
     branch, table, position = new_branch(context), end.table, end.position
     entries: list[Entry] = []
     if "no-end" in context.tuning.broken:
-        row = Row(position + 1, table.last.volume, branch)
-        return Closed([], LogEnd(position, table.extended(row)))
+        row = BranchRow(position + 1, table.last.volume, branch)
+        return ClosedBranch([], LogEnd(position, table.extended(row)))
     while True:
         row, sequence = table.last, position + 1
         end_entry = Entry(END, row.branch, sequence, context.env.wall_us(), size, successor=branch)
-        stored = await _put(context, row, end_entry)
+        stored = await _store_end_entry(context, row, end_entry)
         entries.append(stored)
         position = sequence
         if stored.kind != END:
             continue
-        table = table.extended(Row(sequence + 1, row.volume, stored.successor))
+        table = table.extended(BranchRow(sequence + 1, row.volume, stored.successor))
         if stored.successor == branch:
-            return Closed(entries, LogEnd(position, table))
+            return ClosedBranch(entries, LogEnd(position, table))
         if only is not None:
             raise Overtaken(row.volume)
 
 
-async def _put(context: VolumeContext, row: Row, end_entry: Entry) -> Entry:
+async def _store_end_entry(context: VolumeContext, row: BranchRow, end_entry: Entry) -> Entry:
     """Store an END entry, or return the entry that already occupies its slot."""
     name = entry_name(row, end_entry.sequence)
     while True:

@@ -51,4 +51,4 @@ class Tuning(NamedTuple):
     broken: frozenset[str] = frozenset()
 
 
-STANDARD = Tuning()
+DEFAULT_TUNING = Tuning()

@@ -10,12 +10,12 @@ from __future__ import annotations
 import logging
 
 from core.errors import NotFound, PreconditionFailed, RingstackError, UnknownOutcome
-from store.concurrent import each
+from store.concurrent import map_concurrently
 from volume.branch import entry_name
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES
 from volume.space_accounting import RetainedPosition
-from volume.state import Pin, changed, retained_positions, without_pin
+from volume.state import Pin, next_state, retained_positions, without_pin
 
 log = logging.getLogger("ringstack.volume")
 
@@ -51,7 +51,7 @@ async def _delete_released_objects(context: VolumeContext, volume_id: str, pin: 
     limit = state.checkpoints[0].position
     if state.deleted or pin.position >= limit:
         return
-    recovered = await context.recovery.at(state, state.newest, state.newest.position)
+    recovered = await context.recovery.recover(state, state.newest, state.newest.position)
     ledger, other_pins = recovered.progress.ledger, retained_positions(state)
     # The ledger also lists objects that earlier checkpoints have deleted; skip those.
     skipped = ledger.removable(
@@ -64,7 +64,7 @@ async def _delete_released_objects(context: VolumeContext, volume_id: str, pin: 
     # The swap fails if a pin was added or the volume was reverted since the state was loaded.
     await context.states.swap(
         loaded,
-        changed(
+        next_state(
             state,
             horizon=max(state.horizon, *(ledger.dead_since[number] for number in numbers)),
             stored_bytes=max(0, state.stored_bytes - freed_bytes),
@@ -75,4 +75,4 @@ async def _delete_released_objects(context: VolumeContext, volume_id: str, pin: 
         row = recovered.table.row(number)
         await context.objects.remove(row.volume, entry_name(row, number))
 
-    await each(numbers, delete, at_once=context.tuning.remove_concurrency)
+    await map_concurrently(numbers, delete, at_once=context.tuning.remove_concurrency)

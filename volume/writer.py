@@ -17,18 +17,18 @@ from functools import partial
 
 from core.env import Env
 from core.errors import RingstackError
-from volume.batch import ZERO_RUN_BLOCKS, Batch, cut_zeros, overlay, touches
+from volume.batch import ZERO_RUN_BLOCKS, Batch, overlay, split_zero_runs, touches
 from volume.block_address import NEVER
-from volume.branch import Row, entry_name
+from volume.branch import BranchRow, entry_name
 from volume.cipher import BlockCipher
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Journal, Mark, WriteAcceptance, WriteCallback
 from volume.entry import Entry, encode_footer
 from volume.log import Log, Ticket
-from volume.read_view import LARGE_BLOCKS, Window
+from volume.read_view import LARGE_BLOCKS, ReadView
 
 # After this many individually flushed writes, the next is expected to be flushed too.
-LONE_WRITES = 4
+SYNC_WRITES_MIN = 4
 
 
 class BatchPayload:
@@ -72,15 +72,15 @@ class Writer:
     def __init__(
         self,
         context: VolumeContext,
-        row: Row,
-        window: Window,
+        row: BranchRow,
+        window: ReadView,
         *,
         size: int,
         noted: Callable[[Entry], None],
     ) -> None:
         self._env = context.env
         self._tuning = tuning = context.tuning
-        self._window = window
+        self._view = window
         self._on_committed = noted
         self.size = size
         self.volume_id = row.volume
@@ -90,18 +90,18 @@ class Writer:
             context.recovery,
             row,
             window=tuning.window,
-            committed=self._committed,
-            failed=self._failed,
+            committed=self._apply_committed,
+            failed=self._on_log_failed,
             broken=tuning.broken,
         )
-        self._open = Batch(tuning.batch_blocks)
+        self._open_batch = Batch(tuning.batch_blocks)
         self._pending: deque[Batch] = deque()
         self._last: Ticket | None = None
         # Future on which flushes wait for the next entry.
         self._sealed: asyncio.Future[Ticket] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._unflushed = 0  # Writes since the last flush.
-        self._lone_writes = 0  # Consecutive flushes that each followed a single write.
+        self._sync_writes = 0  # Consecutive flushes that each followed a single write.
         self.journal: Journal | None = None
         self._mark: Mark = 0  # Journal position of the last change.
 
@@ -112,7 +112,7 @@ class Writer:
         count, step = len(data) // BLOCK_BYTES, self._tuning.batch_blocks
         for low in range(0, count, step):
             number = min(step, count - low)
-            await self._ready()
+            await self._wait_for_capacity()
             part = data[low * BLOCK_BYTES : (low + number) * BLOCK_BYTES]
             if number < ZERO_RUN_BLOCKS:
                 self.put_now(block + low, part)
@@ -127,33 +127,33 @@ class Writer:
         if len(data) >= ZERO_RUN_BLOCKS * BLOCK_BYTES or self.log.backlogged:
             return WriteAcceptance.NO
         self.put_now(block, data)
-        if self._flushes_every_write and self._last is not None and self._open.empty:
+        if self._flushes_every_write and self._last is not None and self._open_batch.empty:
             self._last.set_callback(on_done)
             return WriteAcceptance.DEFERRED
         return WriteAcceptance.YES
 
     def _put_sparsely(self, block: int, data: memoryview) -> None:
         """Buffer blocks in one batch, recording long runs of zeros as holes."""
-        runs = cut_zeros(block, data)
+        runs = split_zero_runs(block, data)
         if not any(zero for _, _, zero in runs):
             self.put_now(block, data)
             return
-        fits = self._open.can_write(block, len(data) // BLOCK_BYTES)
-        if not (fits and self._open.can_zero(block, len(data) // BLOCK_BYTES)):
+        fits = self._open_batch.can_write(block, len(data) // BLOCK_BYTES)
+        if not (fits and self._open_batch.can_zero(block, len(data) // BLOCK_BYTES)):
             self.seal()
         for low, count, zero in runs:
             if zero:
-                self._open.zero(low, count)
+                self._open_batch.zero(low, count)
             else:
                 start = (low - block) * BLOCK_BYTES
-                self._open.write(low, data[start : start + count * BLOCK_BYTES])
+                self._open_batch.write(low, data[start : start + count * BLOCK_BYTES])
         self._after_write(block, len(data), data)
 
     def put_now(self, block: int, data: memoryview) -> None:
         """Buffer at most one batch of blocks without waiting."""
-        if not self._open.can_write(block, len(data) // BLOCK_BYTES):
+        if not self._open_batch.can_write(block, len(data) // BLOCK_BYTES):
             self.seal()
-        self._open.write(block, data)
+        self._open_batch.write(block, data)
         self._after_write(block, len(data), data)
 
     async def zero(self, block: int, count: int) -> None:
@@ -161,18 +161,18 @@ class Writer:
         step = 1 << 31
         for low in range(0, count, step):
             number = min(step, count - low)
-            await self._ready()
-            if not self._open.can_zero(block + low, number):
+            await self._wait_for_capacity()
+            if not self._open_batch.can_zero(block + low, number):
                 self.seal()
-            self._open.zero(block + low, number)
+            self._open_batch.zero(block + low, number)
             self._after_write(block + low, number * BLOCK_BYTES, None)
 
     @property
     def _flushes_every_write(self) -> bool:
         """Whether the client flushes every write, so that batching would not help."""
-        return self._lone_writes >= LONE_WRITES
+        return self._sync_writes >= SYNC_WRITES_MIN
 
-    async def _ready(self) -> None:
+    async def _wait_for_capacity(self) -> None:
         """Wait while too much data is buffered."""
         await self.log.wait_for_capacity(self._tuning.flush_timeout_s)
 
@@ -181,29 +181,29 @@ class Writer:
             self._mark = self.journal.change(block * BLOCK_BYTES, length, data)
         self._unflushed += 1
         if self._unflushed > 1:
-            self._lone_writes = 0
-        if self._open.full or (self._flushes_every_write and self.log.idle_slot):
+            self._sync_writes = 0
+        if self._open_batch.full or (self._flushes_every_write and self.log.has_free_slot):
             self.seal()
         elif self._timer is None:
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(self._tuning.idle_s, self._idle)
+            self._timer = loop.call_later(self._tuning.idle_s, self._on_idle)
 
-    def _idle(self) -> None:
+    def _on_idle(self) -> None:
         self._timer = None
-        if not self._open.empty and self.log.failure is None:
+        if not self._open_batch.empty and self.log.failure is None:
             self.seal()
 
     def seal(self) -> None:
         """Submit the buffered writes as the next log entry."""
-        if self._open.empty:
+        if self._open_batch.empty:
             return
-        batch, self._open = self._open, Batch(self._tuning.batch_blocks)
+        batch, self._open_batch = self._open_batch, Batch(self._tuning.batch_blocks)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         self._pending.append(batch)
         sent = partial(self._sent, self.journal, self._mark)
-        payload = BatchPayload(batch, self._env, self.size, self._window.cipher, sent)
+        payload = BatchPayload(batch, self._env, self.size, self._view.cipher, sent)
         self._last = self.log.send(payload)
         sealed, self._sealed = self._sealed, None
         if sealed is not None:
@@ -216,13 +216,13 @@ class Writer:
     def flushed(self) -> bool:
         """Return True if all accepted writes are committed. May raise Fenced."""
         self.log.check()
-        if not self._open.empty or not (self._last is None or self._last.number):
+        if not self._open_batch.empty or not (self._last is None or self._last.number):
             return False
-        self._flushing()
+        self._record_flush()
         return True
 
-    def _flushing(self) -> None:
-        self._lone_writes += self._unflushed == 1
+    def _record_flush(self) -> None:
+        self._sync_writes += self._unflushed == 1
         self._unflushed = 0
 
     async def flush(self) -> int:
@@ -231,17 +231,17 @@ class Writer:
         The possible errors are Fenced, Full and Unavailable.
         """
         self.log.check()
-        self._flushing()
+        self._record_flush()
         timeout_s = self._tuning.flush_timeout_s
-        if not self._open.empty:
-            if self.log.idle_slot:
+        if not self._open_batch.empty:
+            if self.log.has_free_slot:
                 self.seal()
             else:
                 ticket = await self._next_entry(timeout_s)
-                return await self.log.durable(ticket, timeout_s)
+                return await self.log.wait_durable(ticket, timeout_s)
         if self._last is not None:
-            return await self.log.durable(self._last, timeout_s)
-        return self._window.progress.position
+            return await self.log.wait_durable(self._last, timeout_s)
+        return self._view.progress.position
 
     async def _next_entry(self, timeout_s: float) -> Ticket:
         """Wait until the open batch is sent, including any writes that join it."""
@@ -255,20 +255,20 @@ class Writer:
         except TimeoutError:
             raise self.log.delay_error() from None
 
-    def _committed(self, ticket: Ticket) -> None:
+    def _apply_committed(self, ticket: Ticket) -> None:
         assert ticket.entry is not None
         if isinstance(ticket.payload, BatchPayload):
             batch = self._pending.popleft()
             assert batch is ticket.payload.batch
-        self._window.progress.apply(ticket.entry)
+        self._view.progress.apply(ticket.entry)
         if ticket.body:
-            self._window.reader.remember(self._row, ticket.entry, ticket.body)
+            self._view.reader.cache_entry(self._row, ticket.entry, ticket.body)
         self._on_committed(ticket.entry)
         if self.log.awaited and self.log.failure is None:
             self.log.awaited = False
             self.seal()
 
-    def _failed(self, error: RingstackError) -> None:
+    def _on_log_failed(self, error: RingstackError) -> None:
         sealed, self._sealed = self._sealed, None
         if sealed is not None:
             sealed.set_exception(error)
@@ -277,46 +277,47 @@ class Writer:
 
     async def read(self, block: int, count: int) -> memoryview:
         """Read whole blocks. Long runs that are entirely in the log are not copied."""
-        batches = [*self._pending, self._open]
+        batches = [*self._pending, self._open_batch]
         if count >= LARGE_BLOCKS and not any(
             touches(pending_batch, block, count) for pending_batch in batches
         ):
-            data = await self._window.read_large(block, count)
+            data = await self._view.read_large(block, count)
             if data is not None:
                 return data
-            batches = [*self._pending, self._open]
+            batches = [*self._pending, self._open_batch]
         target = memoryview(bytearray(count * BLOCK_BYTES))
         missing = overlay(batches, block, count, target)
-        await self._window.read(missing, target, block)
+        await self._view.read(missing, target, block)
         return target
 
-    def gathers(self, block: int, count: int) -> bool:
+    def is_buffered(self, block: int, count: int) -> bool:
         """Return True if any block of the run is still buffered."""
         return any(
-            touches(pending_batch, block, count) for pending_batch in (*self._pending, self._open)
+            touches(pending_batch, block, count)
+            for pending_batch in (*self._pending, self._open_batch)
         )
 
-    def gathered(self, block: int) -> bytes | None:
+    def buffered_block(self, block: int) -> bytes | None:
         """Return a block's buffered contents, or None if it is not buffered."""
         data = bytearray(BLOCK_BYTES)
-        if overlay([*self._pending, self._open], block, 1, memoryview(data)):
+        if overlay([*self._pending, self._open_batch], block, 1, memoryview(data)):
             return None
         return bytes(data)
 
     async def patch(self, block: int, start: int, data: memoryview) -> None:
         """Write part of a block by read-modify-write, retrying if the block changes."""
         while True:
-            await self._ready()
-            contents = self.gathered(block)
+            await self._wait_for_capacity()
+            contents = self.buffered_block(block)
             if contents is None:
-                address = self._window.progress.map.address(block)
+                address = self._view.progress.map.address(block)
                 contents = (
                     bytes(await self.read(block, 1)) if address != NEVER else bytes(BLOCK_BYTES)
                 )
-                newer = self.gathered(block)
+                newer = self.buffered_block(block)
                 if newer is not None:
                     contents = newer
-                elif self._window.progress.map.address(block) != address:
+                elif self._view.progress.map.address(block) != address:
                     continue
             merged = bytearray(contents)
             merged[start : start + len(data)] = data
@@ -341,5 +342,5 @@ class Writer:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._window.close()
+        self._view.close()
         self.log.abandon()

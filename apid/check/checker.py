@@ -50,7 +50,7 @@ class RepairResult(msgspec.Struct, frozen=True):
     failed: tuple[str, ...]
 
 
-KINDS = {
+RESOURCE_TABLES = {
     "servers": "compute_server",
     "volumes": "block_volume",
     "images": "image_image",
@@ -74,9 +74,9 @@ class Checker:
         block = self._services.block
         gathered = await gather(block)
         differences = await block.env.offload(lambda: compare(gathered.facts))
-        looked = {kind: len(list(gathered.facts[table])) for kind, table in KINDS.items()}
+        looked = {kind: len(list(gathered.facts[table])) for kind, table in RESOURCE_TABLES.items()}
         looked["servers"] = sum(
-            not deleted_us for *_, deleted_us in gathered.facts[KINDS["servers"]]
+            not deleted_us for *_, deleted_us in gathered.facts[RESOURCE_TABLES["servers"]]
         )
         return CheckResult(tuple(differences), tuple(gathered.notes), looked)
 

@@ -57,12 +57,12 @@ def open_facts_database(
     for schema, tables in (("main", columns), ("seen", observed)):
         for table, names in tables.items():
             db.execute(f"CREATE TABLE {schema}.{table} ({names})")
-            fill(db, f"{schema}.{table}", facts.get(table, ()))
+            insert_rows(db, f"{schema}.{table}", facts.get(table, ()))
     add_views(db, views)
     return db
 
 
-def fill(db: sqlite3.Connection, table: str, rows: Iterable[tuple[object, ...]]) -> None:
+def insert_rows(db: sqlite3.Connection, table: str, rows: Iterable[tuple[object, ...]]) -> None:
     """Insert rows into a table."""
     row_list = list(rows)
     if row_list:
@@ -87,8 +87,10 @@ def differences(db: sqlite3.Connection, rules: Mapping[str, Rule]) -> list[Diffe
         names = [column[0] for column in rows.description]
         for values in rows:
             about = dict(zip(names, values, strict=True))
-            mend = rule.mend if about.pop("certain", 1) else ""
-            results.append(Difference(code, rule.text.format(**about), mend, rule.asked, about))
+            mend = rule.repair if about.pop("certain", 1) else ""
+            results.append(
+                Difference(code, rule.text.format(**about), mend, rule.needs_confirmation, about)
+            )
     return results
 
 

@@ -20,7 +20,7 @@ from core.errors import RingstackError
 from core.sql.database import Connection
 from volume.contract import VolumeInfo
 
-AT_ONCE = 500  # Rows to fetch before yielding to other tasks.
+BATCH_ROWS = 500  # Rows to fetch before yielding to other tasks.
 QUERY_CONCURRENCY = 8
 Values = tuple[object, ...]
 
@@ -44,7 +44,7 @@ async def gather(service: BlockService) -> Gathered:
     notes: list[str] = []
     data = await service.volumes.for_service("").list_all()
     async with service.database.read() as db:
-        facts = {table: await rows_of(db, table, columns) for table, columns in COLUMNS.items()}
+        facts = {table: await fetch_rows(db, table, columns) for table, columns in COLUMNS.items()}
     now_us = service.now_us()
     observed: dict[str, list[Values]] = {
         "now": [(now_us,)],
@@ -56,17 +56,17 @@ async def gather(service: BlockService) -> Gathered:
     return Gathered({**facts, **observed}, notes)
 
 
-async def rows_of(db: Connection, table: str, columns: str) -> list[Values]:
+async def fetch_rows(db: Connection, table: str, columns: str) -> list[Values]:
     """Return all rows of a table, with values in SQLite's representation."""
     result = await db.execute(sa.text(f"SELECT {columns} FROM {table}"))  # noqa: S608 - our own names
     table_rows: list[Values] = []
-    while chunk := result.fetchmany(AT_ONCE):
-        table_rows += [tuple(_plain(value) for value in row) for row in chunk]
+    while chunk := result.fetchmany(BATCH_ROWS):
+        table_rows += [tuple(_sqlite_value(value) for value in row) for row in chunk]
         await asyncio.sleep(0)
     return table_rows
 
 
-def _plain(value: object) -> object:
+def _sqlite_value(value: object) -> object:
     """Encode a JSON value as a string, because PostgreSQL returns JSON decoded."""
     return msgspec.json.encode(value).decode() if isinstance(value, dict | list) else value
 

@@ -25,7 +25,7 @@ from computed.hostsync import sent_state
 from computed.jobs.devices import binding_of
 from computed.scheduler import select_host
 from computed.service import Service as ComputeService
-from computed.subscriptions import ports_changed
+from computed.subscriptions import on_ports_changed
 from core.api.context import RequestContext
 from core.auth.service_token import SERVICE
 from core.errors import Conflict
@@ -76,7 +76,7 @@ class Services(NamedTuple):
 Repairer = Callable[[Services, Any], Awaitable[None]]
 
 
-async def end_attachment(services: Services, finding: Row) -> None:
+async def delete_attachment(services: Services, finding: Row) -> None:
     """Delete an attachment that no existing server uses."""
     await _check_unused(services, finding["id"])
     await services.compute.volumes.close_export(finding["id"])
@@ -108,7 +108,7 @@ async def recompute_status(services: Services, finding: Row) -> None:
         await attachments.recompute_status(db, services.block, finding["id"])
 
 
-class Kind(NamedTuple):
+class ResourceType(NamedTuple):
     """A block storage resource type and its state machine.
 
     `move` applies an event, and `ends` lists the events that end transitional statuses.
@@ -120,10 +120,10 @@ class Kind(NamedTuple):
     ends: Sequence[Enum]
 
 
-VOLUME = Kind(
+VOLUME = ResourceType(
     "volume",
     volumes.TABLE,
-    volumes.move,
+    volumes.transition,
     (
         VolumeEvent.NOT_CREATED,
         VolumeEvent.NOT_EXTENDED,
@@ -134,18 +134,20 @@ VOLUME = Kind(
         VolumeEvent.BACKED_UP,
     ),
 )
-SNAPSHOT = Kind(
+SNAPSHOT = ResourceType(
     "snapshot",
     snapshots.TABLE,
-    snapshots.move,
+    snapshots.transition,
     (SnapshotEvent.NOT_CREATED, SnapshotEvent.BACKED_UP, SnapshotEvent.REVERTED),
 )
-BACKUP = Kind(
-    "backup", backups.TABLE, backups.move, (BackupEvent.NOT_CREATED, BackupEvent.RESTORED)
+BACKUP = ResourceType(
+    "backup", backups.TABLE, backups.transition, (BackupEvent.NOT_CREATED, BackupEvent.RESTORED)
 )
 
 
-async def end_status(resource_type: Kind, services: Services, finding: Row) -> None:
+async def end_transitional_status(
+    resource_type: ResourceType, services: Services, finding: Row
+) -> None:
     """End a transitional status that has no job, as if the job had been abandoned.
 
     A deletion is resumed instead.
@@ -172,7 +174,7 @@ async def remove_data(services: Services, finding: Row) -> None:
         )
 
 
-async def remove_position(services: Services, finding: Row) -> None:
+async def remove_pin(services: Services, finding: Row) -> None:
     """Queue a job that deletes a pin that block storage created for internal use."""
     async with services.write(finding["for_id"]) as db:
         await blockd.db.job_queue.add(
@@ -188,26 +190,28 @@ async def remove_position(services: Services, finding: Row) -> None:
 async def remove_image_data(services: Services, finding: Row) -> None:
     """Queue a job that deletes a former image volume if no image uses it."""
     async with services.write(finding["id"]) as db:
-        await imaged.job_queue.discard(db, services.images, finding["id"].removesuffix("-raw"))
+        await imaged.job_queue.queue_discard(
+            db, services.images, finding["id"].removesuffix("-raw")
+        )
 
 
-async def end_image(services: Services, finding: Row) -> None:
+async def recover_image(services: Services, finding: Row) -> None:
     """Queue a job that rolls back an abandoned upload or resumes an image deletion."""
     async with services.write(finding["id"]) as db:
         row = await rows.by_id(db, images.TABLE, finding["id"])
         if row is None or row["status"] != finding["status"]:
             return
-        kind = imaged.job_queue.REMOVE if row["status"] == "deleted" else imaged.job_queue.INTAKE
-        job = imaged.job_queue.job(
+        kind = imaged.job_queue.REMOVE if row["status"] == "deleted" else imaged.job_queue.UPLOAD
+        job = imaged.job_queue.create_job(
             services.images, kind, row["id"], row["owner"], volume_id=row["volume_id"]
         )
         await imaged.job_queue.add(db, services.images, job)
 
 
-async def show_port(services: Services, finding: Row) -> None:
+async def sync_interface(services: Services, finding: Row) -> None:
     """Update a server interface from its port, or remove it if the port is deleted."""
     async with services.write(finding["server_id"]) as db:
-        await ports_changed(services.compute, db, [finding["port_id"]])
+        await on_ports_changed(services.compute, db, [finding["port_id"]])
 
 
 async def bind_port(services: Services, finding: Row) -> None:
@@ -240,7 +244,7 @@ async def drop_references_to_deleted_port(services: Services, finding: Row) -> N
     """Remove all references to a deleted port."""
     async with services.write() as db:
         if await rows.by_id(db, ports.TABLE, finding["port_id"]) is None:
-            await ports.drop(db, finding["port_id"])
+            await ports.delete_port(db, finding["port_id"])
 
 
 async def delete_server(services: Services, finding: Row) -> None:
@@ -256,7 +260,7 @@ async def delete_server(services: Services, finding: Row) -> None:
         after_commit(db, "compute", compute.wake)
 
 
-async def remove_machine(services: Services, finding: Row) -> None:
+async def remove_guest(services: Services, finding: Row) -> None:
     """Instruct a host to remove a guest that has no server record."""
     compute = services.compute
     async with services.write(finding["id"]) as db:
@@ -279,7 +283,7 @@ async def create_allocation(services: Services, finding: Row) -> None:
                 "kind": "INSTANCE",
                 **{name: server[name] for name in ("project_id", "user_id")},
             }
-            await claims.put(
+            await claims.set_allocations(
                 db, services.compute, server["id"], {host["id"]: dict(needed)}, owner=owner
             )
 
@@ -310,25 +314,25 @@ async def delete_job(services: Services, finding: Row) -> None:
 REPAIRERS: Mapping[str, Repairer] = {
     "volume-left-over": remove_data,
     "image-left-over": remove_image_data,
-    "position-left-over": remove_position,
+    "position-left-over": remove_pin,
     "volume-status": recompute_status,
-    "volume-stuck": partial(end_status, VOLUME),
-    "snapshot-stuck": partial(end_status, SNAPSHOT),
-    "backup-stuck": partial(end_status, BACKUP),
-    "image-stuck": end_image,
-    "attachment-of-deleted-server": end_attachment,
-    "attachment-unknown-to-server": end_attachment,
+    "volume-stuck": partial(end_transitional_status, VOLUME),
+    "snapshot-stuck": partial(end_transitional_status, SNAPSHOT),
+    "backup-stuck": partial(end_transitional_status, BACKUP),
+    "image-stuck": recover_image,
+    "attachment-of-deleted-server": delete_attachment,
+    "attachment-unknown-to-server": delete_attachment,
     "export-left-over": close_export,
-    "interface-without-port": show_port,
+    "interface-without-port": sync_interface,
     "interface-at-free-port": bind_port,
-    "interface-addresses": show_port,
+    "interface-addresses": sync_interface,
     "port-of-deleted-server": release_port,
     "port-unknown-to-server": release_port,
     "port-unknown": remove_retained_port,
     "port-without-device": remove_port,
     "floating-address-without-port": drop_references_to_deleted_port,
     "server-stuck": delete_server,
-    "machine-unknown": remove_machine,
+    "machine-unknown": remove_guest,
     "server-without-room": create_allocation,
     "room-of-no-server": delete_allocation,
     "room-counted-wrongly": recount_usage,

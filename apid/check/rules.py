@@ -23,8 +23,8 @@ class Rule(NamedTuple):
 
     text: str
     query: str
-    mend: str = ""
-    asked: bool = False
+    repair: str = ""
+    needs_confirmation: bool = False
 
 
 VIEWS: Mapping[str, str] = {
@@ -86,7 +86,7 @@ VOLUMES: Mapping[str, Rule] = {
         SELECT engine_id FROM block_volume UNION ALL SELECT engine_id FROM block_snapshot
         UNION ALL SELECT engine_id FROM block_unmanaged)""",
         "the volume is removed with its data, unless it is referenced by then",
-        asked=True,
+        needs_confirmation=True,
     ),
     "image-left-over": Rule(
         "the ring stores volume {id} ({size} bytes) for the image service, but no image "
@@ -94,7 +94,7 @@ VOLUMES: Mapping[str, Rule] = {
         """SELECT id, size FROM seen.data WHERE service = 'images' AND id NOT IN (
         SELECT volume_id FROM image_image UNION ALL SELECT volume_id || '-raw' FROM image_image)""",
         "the volume is removed with its data, unless an image references it by then",
-        asked=True,
+        needs_confirmation=True,
     ),
     "position-left-over": Rule(
         "the ring retains pin {pin} of volume {volume_id} for {for_id}, which no longer needs it",
@@ -270,7 +270,7 @@ INTERFACES: Mapping[str, Rule] = {
             json_extract(value, '$.device_id') AS device_id FROM network_host, json_each(retained))
         WHERE owner != 'network:dhcp' AND port_id NOT IN (SELECT id FROM network_port)""",
         "the host removes it",
-        asked=True,
+        needs_confirmation=True,
     ),
     "port-without-device": Rule(
         "port {id} serves as {device_owner} for {device_id}, which does not exist",
@@ -316,7 +316,7 @@ HOSTS: Mapping[str, Rule] = {
         """SELECT server_id AS id, host FROM seen.machine
         WHERE server_id NOT IN (SELECT id FROM server)""",
         "the host removes the guest",
-        asked=True,
+        needs_confirmation=True,
     ),
     "machine-elsewhere": Rule(
         "host {host} has a guest for server {name} ({server_id}), which is on {place}",

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from apid.iam import entities, keys, policies, sts
-from apid.iam.authentication import CONTEXT, HOLDER, sigv4_authenticator
+from apid.iam.authentication import CONTEXT, SIGNER, sigv4_authenticator
 from apid.iam.operation import Operation
 from apid.iam.request import IamRequest, Result, not_implemented
 from apid.iam.rules import CHANGE, RULES, SHOW
@@ -27,7 +27,7 @@ from core.api.app import ApiConventions, App
 from core.api.call import ApiRequest, ApiResponse
 from core.api.context import RequestContext
 from core.api.fault import Fault
-from core.api.query_protocol import FORM, SIGNED, XML, QueryFault, nested
+from core.api.query_protocol import COMMON_PARAMETER, FORM, XML, QueryFault, nested
 from core.api.route import OWN, Route, RouteTable
 from core.auth.identity_wire import KeyReply
 from core.auth.policy import Policy
@@ -67,7 +67,7 @@ class QueryApi:
     """Dispatcher for the actions of one service."""
 
     def __init__(self, identity_service: Authority, service: Service) -> None:
-        self._authority = identity_service
+        self._identity_service = identity_service
         self._service = service
 
     def routes(self) -> list[Route]:
@@ -88,46 +88,48 @@ class QueryApi:
         if operation is None:
             raise not_implemented(f"The action {action[:80]}")
         for name, value in parameters.items():
-            if name not in operation.parameters and not SIGNED.fullmatch(name) and value:
+            if name not in operation.parameters and not COMMON_PARAMETER.fullmatch(name) and value:
                 raise not_implemented(f"The parameter {name[:80]} of {action}")
-        signer: KeyReply = call.request.context[HOLDER]
+        signer: KeyReply = call.request.context[SIGNER]
         if not signer.identity.project_id or signer.identity.access_limited:
             raise QueryFault(
                 "AccessDenied", "Credentials with access rules cannot be used with this API.", 403
             )
         if self._service is IAM:
-            _authorize(call, signer, action, parameters, changes=operation.changes)
+            _authorize(call, signer, action, parameters, changes=operation.writes)
         try:
-            result = await self._done(call, operation, signer, parameters)
+            result = await self._run_operation(call, operation, signer, parameters)
         except Fault:
             raise
         except Refused as error:
             raise QueryFault(error.code, error.message, STATUSES.get(error.code, 400)) from None
         headers = (XML, ("x-amzn-RequestId", call.request_id))
         namespace = self._service.namespace
-        body = query_protocol.answer(namespace, action, result, call.request_id)
+        body = query_protocol.success_document(namespace, action, result, call.request_id)
         return ApiResponse(body, headers=headers)
 
-    async def _done(
+    async def _run_operation(
         self,
         call: ApiRequest,
         operation: Operation,
         signer: KeyReply,
         parameters: Mapping[str, Any],
     ) -> Result:
-        identity_service, context = self._authority, call.request.context[CONTEXT]
-        account_number = signer.account_number or await self._new_number(signer.identity.project_id)
+        identity_service, context = self._identity_service, call.request.context[CONTEXT]
+        account_number = signer.account_number or await self._assign_account_number(
+            signer.identity.project_id
+        )
         database = identity_service.database
-        async with database.write() if operation.changes else database.read() as db:
+        async with database.write() if operation.writes else database.read() as db:
             return await operation.handler(
                 IamRequest(identity_service, db, signer, account_number, parameters, context)
             )
 
-    async def _new_number(self, project_id: str) -> str:
+    async def _assign_account_number(self, project_id: str) -> str:
         """Assign an account number, and invalidate cached keys of the account."""
-        async with self._authority.database.write() as db:
-            account_number = await numbers.ensure_number(db, self._authority.env, project_id)
-            await invalidate_permissions(db, project_id, self._authority.now_us())
+        async with self._identity_service.database.write() as db:
+            account_number = await numbers.ensure_number(db, self._identity_service.env, project_id)
+            await invalidate_permissions(db, project_id, self._identity_service.now_us())
         return account_number
 
 
@@ -147,7 +149,7 @@ def _authorize(
         raise QueryFault("AccessDenied", text, 403)
 
 
-async def for_stack(
+async def run_for_stack(
     identity_service: Authority,
     policy: Policy,
     project_id: str,
@@ -164,14 +166,16 @@ async def for_stack(
     identity, operation = on_behalf(project_id, user_id, is_admin=True), IAM.operations[action]
     # Implied by the admin role.
     identity = msgspec.structs.replace(identity, roles=(*identity.roles, "manager"))
-    if not RequestContext(policy, identity).is_allowed(CHANGE if operation.changes else SHOW):
+    if not RequestContext(policy, identity).is_allowed(CHANGE if operation.writes else SHOW):
         raise Refused("AccessDenied", f"the policy does not allow iam:{action}")
     try:
         async with identity_service.database.write() as db:
             account_number = await numbers.ensure_number(db, identity_service.env, project_id)
             if action == "CreateUser":  # The account may have just received its number.
                 await invalidate_permissions(db, project_id, identity_service.now_us())
-            request = IamRequest(identity_service, db, KeyReply("", identity), account_number, parameters, {})
+            request = IamRequest(
+                identity_service, db, KeyReply("", identity), account_number, parameters, {}
+            )
             return await operation.handler(request) or {}
     except Refused as error:
         error_type = NotFound if error.code == "NoSuchEntity" else Refused
@@ -181,7 +185,9 @@ async def for_stack(
 def open_iam(identity_service: Authority, installation: Installation, config: Config) -> list[App]:
     """Return the IAM and STS applications."""
     policy = Policy(RULES, installation.policy / "iam.yaml")
-    return [create_app(identity_service, policy, service, api_url(config)) for service in (IAM, STS)]
+    return [
+        create_app(identity_service, policy, service, api_url(config)) for service in (IAM, STS)
+    ]
 
 
 def create_app(identity_service: Authority, policy: Policy, service: Service, address: str) -> App:

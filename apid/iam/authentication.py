@@ -23,7 +23,7 @@ from core.rpc.service_server import caller_of
 from proxy.iam_relay import ORIGIN, Origin
 
 FORM_BYTES_MAX = 256 * 1024
-HOLDER = "holder"  # Request context key for the details of the signer.
+SIGNER = "holder"  # Request context key for the details of the signer.
 CONTEXT = "context"  # Request context key for the values used by policy conditions.
 
 
@@ -52,7 +52,7 @@ def sigv4_authenticator(identity_service: Service, service: str) -> Authenticate
         if signer.ends_us and identity_service.now_us() >= signer.ends_us:
             text = "The security token included in the request is expired"
             raise QueryFault("ExpiredToken", text, 403)
-        request.context[HOLDER] = signer
+        request.context[SIGNER] = signer
         request.context[CONTEXT] = _context(request, origin, identity_service.now_us())
         return signer.identity
 

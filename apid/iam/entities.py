@@ -12,10 +12,10 @@ from apid.iam.operation import Operation, list_operation, read_operation, write_
 from apid.iam.request import (
     IamRequest,
     Result,
-    check_together,
+    check_combined_policies,
     format_time,
     invalid,
-    merged,
+    merge_tags,
     render_document,
     render_tags,
 )
@@ -28,7 +28,7 @@ from core.sql import rows
 from core.sql.rows import Row
 
 TABLE = members.TABLE
-NAMES = {USER: SHORT_NAME, GROUP: NAME, ROLE: SHORT_NAME}
+NAME_PATTERNS = {USER: SHORT_NAME, GROUP: NAME, ROLE: SHORT_NAME}
 DESCRIPTION_CHARS_MAX = 1000
 SESSION_S, SESSION_MAX_S = 3600, 43_200
 
@@ -39,7 +39,7 @@ async def get_entity(request: IamRequest, kind: str) -> Row:
     Raises:
         Refused: The entity does not exist (NoSuchEntity).
     """
-    name = request.text(f"{kind.capitalize()}Name", NAMES[kind])
+    name = request.text(f"{kind.capitalize()}Name", NAME_PATTERNS[kind])
     return await members.get(request.db, request.project_id, kind, name)
 
 
@@ -50,7 +50,7 @@ def render_entity(request: IamRequest, row: Row, *, detailed: bool = False) -> d
         "Path": row["path"],
         f"{kind}Name": row["name"],
         f"{kind}Id": row["id"],
-        "Arn": arn(request.number, row["kind"], row),
+        "Arn": arn(request.account_number, row["kind"], row),
         "CreateDate": format_time(row["created_us"]),
     }
     if row["kind"] == ROLE:
@@ -65,15 +65,15 @@ async def create(request: IamRequest, kind: str) -> Result:
     row: Row = {
         "project_id": request.project_id,
         "kind": kind,
-        "name": request.text(f"{kind.capitalize()}Name", NAMES[kind]),
+        "name": request.text(f"{kind.capitalize()}Name", NAME_PATTERNS[kind]),
         "path": request.text("Path", PATH, "/"),
-        "tags": merged({}, request.tags()),
+        "tags": merge_tags({}, request.tags()),
     }
     if kind == ROLE:
         row |= await request.trust("AssumeRolePolicyDocument")
         row["description"] = request.long_text("Description", DESCRIPTION_CHARS_MAX)
         row["session_max_s"] = _session_max_s(request)
-    entity = await members.create(request.db, request.authority, row)
+    entity = await members.create(request.db, request.identity_service, row)
     return {kind.capitalize(): render_entity(request, entity, detailed=kind != GROUP)}
 
 
@@ -94,10 +94,10 @@ async def show_user(request: IamRequest) -> Result:
     """Handle GetUser. Without a user name, return the caller."""
     if "UserName" in request.parameters:
         return await show(request, USER)
-    identity = request.holder.identity
-    if request.holder.role:
+    identity = request.signer.identity
+    if request.signer.role:
         raise invalid("Must specify userName when calling with non-User credentials")
-    if request.holder.policies is not None:
+    if request.signer.policies is not None:
         caller_row = await rows.by_id(request.db, TABLE, identity.user_id)
         assert caller_row is not None, "the access key belongs to this user"
         return {"User": render_entity(request, caller_row, detailed=True)}
@@ -116,8 +116,11 @@ async def list_all(request: IamRequest, kind: str) -> Result:
         sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix,
     )
     page_query = query.order_by(TABLE.c.lookup).limit(page.size + 1)
-    page_rows, pagination = page.cut(await rows.fetch_all(request.db, page_query), "lookup")
-    return {f"{kind.capitalize()}s": [render_entity(request, row) for row in page_rows], **pagination}
+    page_rows, pagination = page.truncate(await rows.fetch_all(request.db, page_query), "lookup")
+    return {
+        f"{kind.capitalize()}s": [render_entity(request, row) for row in page_rows],
+        **pagination,
+    }
 
 
 async def update(request: IamRequest, kind: str) -> Result:
@@ -126,10 +129,10 @@ async def update(request: IamRequest, kind: str) -> Result:
     changes = {}
     new_name = f"New{kind.capitalize()}Name"
     if new_name in request.parameters:
-        changes["name"] = request.text(new_name, NAMES[kind])
+        changes["name"] = request.text(new_name, NAME_PATTERNS[kind])
     if "NewPath" in request.parameters:
         changes["path"] = request.text("NewPath", PATH)
-    await members.update(request.db, request.authority, row, changes)
+    await members.update(request.db, request.identity_service, row, changes)
     return None
 
 
@@ -141,7 +144,7 @@ async def update_role(request: IamRequest) -> Result:
         changes["description"] = request.long_text("Description", DESCRIPTION_CHARS_MAX)
     if "MaxSessionDuration" in request.parameters:
         changes["session_max_s"] = _session_max_s(request)
-    new = await members.update(request.db, request.authority, row, changes)
+    new = await members.update(request.db, request.identity_service, row, changes)
     return (
         {"Role": render_entity(request, new)}
         if request.parameters.get("Action") == "UpdateRoleDescription"
@@ -152,13 +155,15 @@ async def update_role(request: IamRequest) -> Result:
 async def update_trust(request: IamRequest) -> Result:
     """Handle UpdateAssumeRolePolicy."""
     changes = await request.trust("PolicyDocument")
-    await members.update(request.db, request.authority, await get_entity(request, ROLE), changes)
+    await members.update(
+        request.db, request.identity_service, await get_entity(request, ROLE), changes
+    )
     return None
 
 
 async def delete(request: IamRequest, kind: str) -> Result:
     """Handle DeleteUser, DeleteGroup and DeleteRole."""
-    await members.delete(request.db, request.authority, await get_entity(request, kind))
+    await members.delete(request.db, request.identity_service, await get_entity(request, kind))
     return None
 
 
@@ -168,7 +173,9 @@ async def delete(request: IamRequest, kind: str) -> Result:
 async def tag(request: IamRequest, kind: str) -> Result:
     """Handle TagUser and TagRole."""
     row = await get_entity(request, kind)
-    await rows.update(request.db, TABLE, row["id"], {"tags": merged(row["tags"], request.tags())})
+    await rows.update(
+        request.db, TABLE, row["id"], {"tags": merge_tags(row["tags"], request.tags())}
+    )
     return None
 
 
@@ -183,7 +190,7 @@ async def untag(request: IamRequest, kind: str) -> Result:
 async def list_tags(request: IamRequest, kind: str) -> Result:
     """Handle ListUserTags and ListRoleTags."""
     row = await get_entity(request, kind)
-    page_tags, pagination = request.page().of(render_tags(row["tags"]), "Key")
+    page_tags, pagination = request.page().select(render_tags(row["tags"]), "Key")
     return {"Tags": page_tags, **pagination}
 
 
@@ -195,7 +202,7 @@ async def get_group(request: IamRequest) -> Result:
     group = await get_entity(request, GROUP)
     ids = sa.select(membership.c.user_id).where(membership.c.group_id == group["id"])
     member_rows = await rows.fetch_all(request.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
-    page_rows, pagination = request.page().of(member_rows, "lookup")
+    page_rows, pagination = request.page().select(member_rows, "lookup")
     return {
         "Group": render_entity(request, group),
         "Users": [render_entity(request, row) for row in page_rows],
@@ -203,34 +210,34 @@ async def get_group(request: IamRequest) -> Result:
     }
 
 
-async def list_groups_of(request: IamRequest) -> Result:
+async def list_groups_for_user(request: IamRequest) -> Result:
     """Handle ListGroupsForUser."""
     user = await get_entity(request, USER)
     ids = sa.select(membership.c.group_id).where(membership.c.user_id == user["id"])
     group_rows = await rows.fetch_all(request.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
-    page_rows, pagination = request.page().of(group_rows, "lookup")
+    page_rows, pagination = request.page().select(group_rows, "lookup")
     return {"Groups": [render_entity(request, row) for row in page_rows], **pagination}
 
 
 async def add_user_to_group(request: IamRequest) -> Result:
     """Handle AddUserToGroup."""
     group, user = await get_entity(request, GROUP), await get_entity(request, USER)
-    await members.add_to_group(request.db, request.authority, group, user)
-    await check_together(request, user)
+    await members.add_to_group(request.db, request.identity_service, group, user)
+    await check_combined_policies(request, user)
     return None
 
 
 async def remove_user_from_group(request: IamRequest) -> Result:
     """Handle RemoveUserFromGroup."""
     group, user = await get_entity(request, GROUP), await get_entity(request, USER)
-    await members.remove_from_group(request.db, request.authority, group, user)
+    await members.remove_from_group(request.db, request.identity_service, group, user)
     return None
 
 
 # -- unsupported features -------------------------------------------------------------------------
 
 
-async def list_nothing(request: IamRequest, element: str) -> Result:
+async def list_empty(request: IamRequest, element: str) -> Result:
     """Return an empty list for a feature that is not supported.
 
     Clients call these list actions before they delete a user or role.
@@ -241,7 +248,7 @@ async def list_nothing(request: IamRequest, element: str) -> Result:
     return {element: [], "IsTruncated": False}
 
 
-async def no_password(request: IamRequest) -> Result:
+async def reject_login_profile(request: IamRequest) -> Result:
     """Reject GetLoginProfile and DeleteLoginProfile, as IAM users have no password."""
     user = await get_entity(request, USER)
     raise Refused("NoSuchEntity", f"Login Profile for User {user['name']} cannot be found.")
@@ -253,21 +260,23 @@ def operations() -> dict[str, Operation]:
         "GetUser": read_operation(show_user, "UserName"),
         "GetRole": read_operation(partial(show, kind=ROLE), "RoleName"),
         "GetGroup": list_operation(get_group, "GroupName"),
-        "ListGroupsForUser": list_operation(list_groups_of, "UserName"),
+        "ListGroupsForUser": list_operation(list_groups_for_user, "UserName"),
         "AddUserToGroup": write_operation(add_user_to_group, "GroupName", "UserName"),
         "RemoveUserFromGroup": write_operation(remove_user_from_group, "GroupName", "UserName"),
         "UpdateRole": write_operation(update_role, "RoleName", "Description", "MaxSessionDuration"),
         "UpdateRoleDescription": write_operation(update_role, "RoleName", "Description"),
         "UpdateAssumeRolePolicy": write_operation(update_trust, "RoleName", "PolicyDocument"),
-        "GetLoginProfile": read_operation(no_password, "UserName"),
-        "DeleteLoginProfile": write_operation(no_password, "UserName"),
+        "GetLoginProfile": read_operation(reject_login_profile, "UserName"),
+        "DeleteLoginProfile": write_operation(reject_login_profile, "UserName"),
     }
     trust = ("AssumeRolePolicyDocument", "Description", "MaxSessionDuration")
     for kind in (USER, GROUP, ROLE):
         noun = kind.capitalize()
         name = f"{noun}Name"
         extra_parameters = {USER: ("Tags",), GROUP: (), ROLE: ("Tags", *trust)}[kind]
-        table[f"Create{noun}"] = write_operation(partial(create, kind=kind), name, "Path", *extra_parameters)
+        table[f"Create{noun}"] = write_operation(
+            partial(create, kind=kind), name, "Path", *extra_parameters
+        )
         table[f"List{noun}s"] = list_operation(partial(list_all, kind=kind), "PathPrefix")
         table[f"Delete{noun}"] = write_operation(partial(delete, kind=kind), name)
         if kind != ROLE:
@@ -286,5 +295,5 @@ def operations() -> dict[str, Operation]:
         ("ListSigningCertificates", "Certificates", "UserName"),
         ("ListVirtualMFADevices", "VirtualMFADevices", "AssignmentStatus"),
     ):
-        table[action] = list_operation(partial(list_nothing, element=element), *parameters)
+        table[action] = list_operation(partial(list_empty, element=element), *parameters)
     return table

@@ -21,8 +21,8 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.rows import Row
 
-OF_USER_MAX = 2
-ACCESS = re.compile(r"\w{16,128}", re.ASCII)
+KEYS_PER_USER_MAX = 2
+ACCESS_KEY_ID = re.compile(r"\w{16,128}", re.ASCII)
 STATUSES = re.compile("Active|Inactive")
 ACTIVE = "Active"
 
@@ -30,14 +30,14 @@ ACTIVE = "Active"
 async def _keys(request: IamRequest, user: Row) -> list[Row]:
     """Return the user's EC2 credentials, decrypted."""
     return await credentials.list_for_user(
-        request.db, request.authority.vault, user["id"], credentials.EC2
+        request.db, request.identity_service.vault, user["id"], credentials.EC2
     )
 
 
 def _render_key(user: Row, row: Row) -> dict[str, Any]:
     return {
         "UserName": user["name"],
-        "AccessKeyId": credentials.ec2_blob(row["blob"])["access"],
+        "AccessKeyId": credentials.parse_ec2_blob(row["blob"])["access"],
         "Status": row["extra"].get(STATUS, ACTIVE),
         "CreateDate": format_time(row["extra"].get("created_us", 0)),
     }
@@ -60,10 +60,10 @@ async def _user(request: IamRequest) -> Row:
 async def create(request: IamRequest) -> Result:
     """Handle CreateAccessKey. This is the only response that contains the secret."""
     user = await _user(request)
-    if len(await _keys(request, user)) >= OF_USER_MAX:
-        text = f"Cannot exceed quota for AccessKeysPerUser: {OF_USER_MAX}"
+    if len(await _keys(request, user)) >= KEYS_PER_USER_MAX:
+        text = f"Cannot exceed quota for AccessKeysPerUser: {KEYS_PER_USER_MAX}"
         raise Refused("LimitExceeded", text)
-    random = request.authority.env.random_bytes
+    random = request.identity_service.env.random_bytes
     access = "AKIA" + base64.b32encode(random(10)).decode()
     secret = base64.b64encode(random(30)).decode()
     row: Row = {
@@ -72,9 +72,9 @@ async def create(request: IamRequest) -> Result:
         "project_id": request.project_id,
         "type": credentials.EC2,
         "blob": msgspec.json.encode({"access": access, "secret": secret}).decode(),
-        "extra": {STATUS: ACTIVE, "created_us": request.authority.now_us()},
+        "extra": {STATUS: ACTIVE, "created_us": request.identity_service.now_us()},
     }
-    await credentials.create(request.db, request.authority.vault, row)
+    await credentials.create(request.db, request.identity_service.vault, row)
     return {"AccessKey": {**_render_key(user, row), "SecretAccessKey": secret}}
 
 
@@ -82,15 +82,15 @@ async def list_all(request: IamRequest) -> Result:
     """Handle ListAccessKeys."""
     user = await _user(request)
     all_keys = [_render_key(user, row) for row in await _keys(request, user)]
-    page_keys, pagination = request.page().of(all_keys, "AccessKeyId")
+    page_keys, pagination = request.page().select(all_keys, "AccessKeyId")
     return {"AccessKeyMetadata": page_keys, **pagination}
 
 
 async def _get_key(request: IamRequest) -> Row:
     """Return the access key that the request names, or raise Refused (NoSuchEntity)."""
-    user, access = await _user(request), request.text("AccessKeyId", ACCESS)
+    user, access = await _user(request), request.text("AccessKeyId", ACCESS_KEY_ID)
     for row in await _keys(request, user):
-        if credentials.ec2_blob(row["blob"])["access"] == access:
+        if credentials.parse_ec2_blob(row["blob"])["access"] == access:
             return row
     raise Refused("NoSuchEntity", f"The Access Key with id {access} cannot be found.")
 
@@ -100,13 +100,13 @@ async def update(request: IamRequest) -> Result:
     row, status = await _get_key(request), request.text("Status", STATUSES)
     extra = {**row["extra"], STATUS: status}
     await rows.update(request.db, credentials.TABLE, row["id"], {"extra": extra})
-    await invalidate_permissions(request.db, request.project_id, request.authority.now_us())
+    await invalidate_permissions(request.db, request.project_id, request.identity_service.now_us())
     return None
 
 
 async def delete(request: IamRequest) -> Result:
     """Handle DeleteAccessKey."""
-    await credentials.delete(request.db, await _get_key(request), request.authority.now_us())
+    await credentials.delete(request.db, await _get_key(request), request.identity_service.now_us())
     return None
 
 

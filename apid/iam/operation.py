@@ -16,7 +16,7 @@ class Operation(NamedTuple):
 
     handler: Handler
     parameters: frozenset[str] = frozenset()
-    changes: bool = False
+    writes: bool = False
 
 
 def read_operation(handler: Handler, *parameters: str) -> Operation:
@@ -31,4 +31,4 @@ def list_operation(handler: Handler, *parameters: str) -> Operation:
 
 def write_operation(handler: Handler, *parameters: str) -> Operation:
     """Return an operation that modifies state."""
-    return Operation(handler, frozenset(parameters), changes=True)
+    return Operation(handler, frozenset(parameters), writes=True)

@@ -17,10 +17,10 @@ from apid.iam.operation import Operation, list_operation, read_operation, write_
 from apid.iam.request import (
     IamRequest,
     Result,
-    check_together,
+    check_combined_policies,
     format_time,
     invalid,
-    merged,
+    merge_tags,
     render_document,
     render_tags,
 )
@@ -35,7 +35,7 @@ SCOPES = re.compile("All|AWS|Local")
 VERSION = re.compile(r"v[1-9][0-9]{0,8}")
 
 
-def _absent(text: str) -> Refused:
+def _no_such_policy(text: str) -> Refused:
     return Refused("NoSuchEntity", f"Policy {text[:300]} does not exist or is not attachable.")
 
 
@@ -61,11 +61,11 @@ async def _get_policy(request: IamRequest) -> Row:
         and parsed_arn.name in policies.BUILT_IN
     ):
         return _built_in(parsed_arn.name)
-    if parsed_arn.account != request.number:
-        raise _absent(text)
+    if parsed_arn.account != request.account_number:
+        raise _no_such_policy(text)
     row = await policies.get(request.db, request.project_id, parsed_arn.name)
     if (row["path"], row["name"]) != (parsed_arn.path, parsed_arn.name):
-        raise _absent(text)
+        raise _no_such_policy(text)
     return row
 
 
@@ -88,7 +88,7 @@ def _render_policy(
     rendered = {
         "PolicyName": row["name"],
         "PolicyId": row["id"],
-        "Arn": policy_arn(request.number, row),
+        "Arn": policy_arn(request.account_number, row),
         "Path": row["path"] if is_customer_managed else "/",
         "DefaultVersionId": f"v{row['default_version'] if is_customer_managed else 1}",
         "AttachmentCount": count,
@@ -119,9 +119,9 @@ async def create(request: IamRequest) -> Result:
         "name": request.text("PolicyName", NAME),
         "path": request.text("Path", PATH, "/"),
         "description": request.long_text("Description", DESCRIPTION_CHARS_MAX),
-        "tags": merged({}, request.tags()),
+        "tags": merge_tags({}, request.tags()),
     }
-    policy_row = await policies.create(request.db, request.authority, row, request.policy())
+    policy_row = await policies.create(request.db, request.identity_service, row, request.policy())
     return {"Policy": _render_policy(request, policy_row, 0, detailed=True)}
 
 
@@ -146,7 +146,7 @@ async def list_all(request: IamRequest) -> Result:
     counts = await policies.attachment_counts(request.db, request.project_id)
     if request.flag("OnlyAttached"):
         policy_rows = [row for row in policy_rows if row["id"] in counts]
-    page_rows, pagination = page.of(policy_rows, "lookup")
+    page_rows, pagination = page.select(policy_rows, "lookup")
     return {
         "Policies": [_render_policy(request, row, counts.get(row["id"], 0)) for row in page_rows],
         **pagination,
@@ -162,7 +162,9 @@ async def delete(request: IamRequest) -> Result:
 async def tag(request: IamRequest) -> Result:
     """Handle TagPolicy."""
     row = await _get_mutable_policy(request)
-    await rows.update(request.db, TABLE, row["id"], {"tags": merged(row["tags"], request.tags())})
+    await rows.update(
+        request.db, TABLE, row["id"], {"tags": merge_tags(row["tags"], request.tags())}
+    )
     return None
 
 
@@ -177,7 +179,7 @@ async def untag(request: IamRequest) -> Result:
 async def list_tags(request: IamRequest) -> Result:
     """Handle ListPolicyTags."""
     row = await _get_policy(request)
-    page_tags, pagination = request.page().of(render_tags(row.get("tags", {})), "Key")
+    page_tags, pagination = request.page().select(render_tags(row.get("tags", {})), "Key")
     return {"Tags": page_tags, **pagination}
 
 
@@ -188,7 +190,7 @@ async def create_version(request: IamRequest) -> Result:
     """Handle CreatePolicyVersion."""
     row, is_default = await _get_mutable_policy(request), request.flag("SetAsDefault")
     version = await policies.add_version(
-        request.db, request.authority, row, request.policy(), is_default=is_default
+        request.db, request.identity_service, row, request.policy(), is_default=is_default
     )
     if is_default:
         row = {**row, "default_version": version["number"]}
@@ -197,7 +199,7 @@ async def create_version(request: IamRequest) -> Result:
 
 async def _versions(request: IamRequest, row: Row) -> list[Row]:
     if "path" in row:
-        return await policies.versions(request.db, row)
+        return await policies.list_versions(request.db, row)
     return [{"number": 1, "created_us": 0, "document": policies.BUILT_IN[row["name"]]}]
 
 
@@ -228,7 +230,7 @@ async def set_default(request: IamRequest) -> Result:
     """Handle SetDefaultPolicyVersion."""
     row = await _get_mutable_policy(request)
     version = await _version(request, row)
-    await policies.set_default(request.db, request.authority, row, version["number"])
+    await policies.set_default(request.db, request.identity_service, row, version["number"])
     return None
 
 
@@ -245,15 +247,15 @@ async def delete_version(request: IamRequest) -> Result:
 async def attach(request: IamRequest, kind: str) -> Result:
     """Handle AttachUserPolicy, AttachGroupPolicy and AttachRolePolicy."""
     entity, row = await get_entity(request, kind), await _get_policy(request)
-    await policies.attach(request.db, request.authority, entity, row["id"])
-    await check_together(request, entity)
+    await policies.attach(request.db, request.identity_service, entity, row["id"])
+    await check_combined_policies(request, entity)
     return None
 
 
 async def detach(request: IamRequest, kind: str) -> Result:
     """Handle DetachUserPolicy, DetachGroupPolicy and DetachRolePolicy."""
     entity, row = await get_entity(request, kind), await _get_policy(request)
-    await policies.detach(request.db, request.authority, entity, row["id"])
+    await policies.detach(request.db, request.identity_service, entity, row["id"])
     return None
 
 
@@ -262,27 +264,27 @@ async def list_attached(request: IamRequest, kind: str) -> Result:
     entity, prefix = await get_entity(request, kind), request.text("PathPrefix", PATH_PREFIX, "/")
     policy_rows = [
         row
-        for row in await policies.attached(request.db, entity)
+        for row in await policies.list_attached(request.db, entity)
         if row.get("path", "/").startswith(prefix)
     ]
-    page_rows, pagination = request.page().of(policy_rows)
+    page_rows, pagination = request.page().select(policy_rows)
     rendered = [
-        {"PolicyName": row["name"], "PolicyArn": policy_arn(request.number, row)}
+        {"PolicyName": row["name"], "PolicyArn": policy_arn(request.account_number, row)}
         for row in page_rows
     ]
     return {"AttachedPolicies": rendered, **pagination}
 
 
-async def list_holders(request: IamRequest) -> Result:
+async def list_entities(request: IamRequest) -> Result:
     """Handle ListEntitiesForPolicy."""
     row = await _get_policy(request)
     entity_filter = request.text(
         "EntityFilter", re.compile("User|Role|Group|LocalManagedPolicy|AWSManagedPolicy"), "User"
     )
-    entity_rows = await policies.attached_entities(request.db, request.project_id, row["id"])
+    entity_rows = await policies.list_attached_entities(request.db, request.project_id, row["id"])
     if "EntityFilter" in request.parameters:
         entity_rows = [entity for entity in entity_rows if entity["kind"] == entity_filter.lower()]
-    page_rows, pagination = request.page().of(entity_rows, "id")
+    page_rows, pagination = request.page().select(entity_rows, "id")
     rendered: dict[str, Any] = {}
     for kind in (GROUP, USER, ROLE):
         noun = kind.capitalize()
@@ -297,8 +299,8 @@ async def list_holders(request: IamRequest) -> Result:
 async def put(request: IamRequest, kind: str) -> Result:
     """Handle PutUserPolicy, PutGroupPolicy and PutRolePolicy."""
     entity, name = await get_entity(request, kind), request.text("PolicyName", NAME)
-    await policies.put_inline(request.db, request.authority, entity, name, request.policy())
-    await check_together(request, entity)
+    await policies.put_inline(request.db, request.identity_service, entity, name, request.policy())
+    await check_combined_policies(request, entity)
     return None
 
 
@@ -315,15 +317,15 @@ async def show_inline(request: IamRequest, kind: str) -> Result:
 
 async def list_inline(request: IamRequest, kind: str) -> Result:
     """Handle ListUserPolicies, ListGroupPolicies and ListRolePolicies."""
-    policy_rows = await policies.inline(request.db, await get_entity(request, kind))
-    page_rows, pagination = request.page().of(policy_rows)
+    policy_rows = await policies.list_inline(request.db, await get_entity(request, kind))
+    page_rows, pagination = request.page().select(policy_rows)
     return {"PolicyNames": [row["name"] for row in page_rows], **pagination}
 
 
 async def delete_inline(request: IamRequest, kind: str) -> Result:
     """Handle DeleteUserPolicy, DeleteGroupPolicy and DeleteRolePolicy."""
     entity, name = await get_entity(request, kind), request.text("PolicyName", NAME)
-    await policies.delete_inline(request.db, request.authority, entity, name)
+    await policies.delete_inline(request.db, request.identity_service, entity, name)
     return None
 
 
@@ -347,7 +349,7 @@ def operations() -> dict[str, Operation]:
         "ListPolicyVersions": list_operation(list_versions, "PolicyArn"),
         "SetDefaultPolicyVersion": write_operation(set_default, *version_parameters),
         "DeletePolicyVersion": write_operation(delete_version, *version_parameters),
-        "ListEntitiesForPolicy": list_operation(list_holders, "PolicyArn", "EntityFilter"),
+        "ListEntitiesForPolicy": list_operation(list_entities, "PolicyArn", "EntityFilter"),
     }
     for kind in (USER, GROUP, ROLE):
         noun = kind.capitalize()
@@ -359,9 +361,13 @@ def operations() -> dict[str, Operation]:
             f"ListAttached{noun}Policies": list_operation(
                 partial(list_attached, kind=kind), name, "PathPrefix"
             ),
-            f"Put{noun}Policy": write_operation(partial(put, kind=kind), *inline_parameters, "PolicyDocument"),
+            f"Put{noun}Policy": write_operation(
+                partial(put, kind=kind), *inline_parameters, "PolicyDocument"
+            ),
             f"Get{noun}Policy": read_operation(partial(show_inline, kind=kind), *inline_parameters),
             f"List{noun}Policies": list_operation(partial(list_inline, kind=kind), name),
-            f"Delete{noun}Policy": write_operation(partial(delete_inline, kind=kind), *inline_parameters),
+            f"Delete{noun}Policy": write_operation(
+                partial(delete_inline, kind=kind), *inline_parameters
+            ),
         }
     return table

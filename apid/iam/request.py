@@ -19,10 +19,10 @@ from core.errors import Refused
 from core.sql.database import Connection
 from core.sql.rows import Row
 from proxy.access import policy
-from proxy.access.identity_policy import joined
+from proxy.access.identity_policy import combine_policies
 
 ITEMS_MAX = 1000
-ITEMS = 100
+ITEMS_DEFAULT = 100
 TAGS_MAX = 50
 TAG_KEY_CHARS_MAX, TAG_VALUE_CHARS_MAX = 128, 256
 POLICY_CHARS_MAX = 6144  # Excluding white space.
@@ -48,12 +48,14 @@ class Page(NamedTuple):
     after: str
     size: int
 
-    def of(self, all_rows: Sequence[Row], key: str = "name") -> tuple[list[Row], dict[str, Any]]:
+    def select(
+        self, all_rows: Sequence[Row], key: str = "name"
+    ) -> tuple[list[Row], dict[str, Any]]:
         """Return this page of an unsorted list, and the pagination response elements."""
         ordered = sorted(all_rows, key=lambda row: str(row[key]))
-        return self.cut([row for row in ordered if str(row[key]) > self.after], key)
+        return self.truncate([row for row in ordered if str(row[key]) > self.after], key)
 
-    def cut(self, following: Sequence[Row], key: str) -> tuple[list[Row], dict[str, Any]]:
+    def truncate(self, following: Sequence[Row], key: str) -> tuple[list[Row], dict[str, Any]]:
         """Return this page and the pagination response elements.
 
         `following` must be sorted and start at this page.
@@ -72,17 +74,17 @@ class IamRequest(NamedTuple):
     holds the values that policy conditions can test.
     """
 
-    authority: Service
+    identity_service: Service
     db: Connection
-    holder: KeyReply
-    number: str
+    signer: KeyReply
+    account_number: str
     parameters: Mapping[str, Any]
     context: Mapping[str, Sequence[str]]
 
     @property
     def project_id(self) -> str:
         """The ID of the account's project."""
-        return self.holder.identity.project_id
+        return self.signer.identity.project_id
 
     def text(self, name: str, pattern: re.Pattern[str], default: str | None = None) -> str:
         """Return a parameter that must match the pattern `pattern`, or raise QueryFault."""
@@ -118,7 +120,7 @@ class IamRequest(NamedTuple):
             after = base64.urlsafe_b64decode(marker).decode()
         except (binascii.Error, ValueError):
             raise invalid("Invalid Marker") from None
-        return Page(after, self.integer("MaxItems", ITEMS, 1, ITEMS_MAX))
+        return Page(after, self.integer("MaxItems", ITEMS_DEFAULT, 1, ITEMS_MAX))
 
     def tags(self) -> dict[str, str]:
         """Return the `Tags` parameter as a dictionary, or raise QueryFault."""
@@ -149,7 +151,7 @@ class IamRequest(NamedTuple):
             Refused: The document is too large (LimitExceeded).
         """
         text = self._document(name, POLICY_CHARS_MAX)
-        _read(policy.parse_identity, text)
+        _validate_policy(policy.parse_identity, text)
         return text
 
     async def trust(self, name: str) -> Row:
@@ -158,11 +160,11 @@ class IamRequest(NamedTuple):
         Raises the same errors as `policy`.
         """
         text = self._document(name, TRUST_CHARS_MAX)
-        _read(policy.parse_trust, text)
-        _read(policy.check_trust_keys, policy.parse_trust(text))
+        _validate_policy(policy.parse_trust, text)
+        _validate_policy(policy.check_trust_keys, policy.parse_trust(text))
         principal_names = policy.principals_in(text)
         ids = await principals.resolve_ids(self.db, principal_names)
-        _read(partial(policy.check_principals_exist, principal_names), ids)
+        _validate_policy(partial(policy.check_principals_exist, principal_names), ids)
         return {"trust": text, "trusted": policy.resolve_principal_ids(principal_names, ids)}
 
     def _document(self, name: str, chars_max: int) -> str:
@@ -172,26 +174,26 @@ class IamRequest(NamedTuple):
         return text
 
 
-def _read(parse: Callable[[Any], Any], value: object) -> None:
+def _validate_policy(parse: Callable[[Any], Any], value: object) -> None:
     try:
         parse(value)
     except Refused as error:
         raise QueryFault("MalformedPolicyDocument", error.message) from None
 
 
-async def check_together(request: IamRequest, entity: Row) -> None:
+async def check_combined_policies(request: IamRequest, entity: Row) -> None:
     """Check that an entity's combined policies can be evaluated on each request.
 
     Raises:
         Refused: The policies of the user, group or role exceed the limit (LimitExceeded).
     """
     try:
-        joined(await policies.documents(request.db, entity))
+        combine_policies(await policies.get_documents(request.db, entity))
     except Refused as error:
         raise Refused("LimitExceeded", error.message) from None
 
 
-def merged(tags: Mapping[str, str], new_tags: Mapping[str, str]) -> dict[str, str]:
+def merge_tags(tags: Mapping[str, str], new_tags: Mapping[str, str]) -> dict[str, str]:
     """Return `tags` updated with `new_tags`.
 
     Raises:

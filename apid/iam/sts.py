@@ -20,15 +20,15 @@ from core.api.query_protocol import QueryFault
 from core.errors import Refused
 from core.sql import rows
 from core.sql.rows import Row
-from proxy.access.decision import context_of
+from proxy.access.decision import principal_context
 from proxy.access.identity_policy import may_assume
 from proxy.access.policy import Policy, parse_identity, parse_trust
 from proxy.access.principal import ACCOUNT_PREFIX, Principal
-from proxy.caller import Holder, caller_of
+from proxy.caller import IamAttributes, caller_of
 
 SESSION_NAME = re.compile(r"[\w+=,.@-]{2,64}", re.ASCII)
 EXTERNAL_ID = re.compile(r"[\w+=,.@:/-]{2,1224}", re.ASCII)
-LEAST_S, SESSION_S, SESSION_MAX_S = 900, 43_200, 129_600
+SESSION_MIN_S, SESSION_S, SESSION_MAX_S = 900, 43_200, 129_600
 ROLE_S = 3600
 CHAINED_MAX_S = 3600  # Limit for a role assumed by another role.
 POLICY_CHARS_MAX = 2048
@@ -36,30 +36,30 @@ POLICY_CHARS_MAX = 2048
 
 def principal_of(request: IamRequest) -> Principal:
     """Return the caller as a policy principal."""
-    holder = Holder(request.holder.policies, request.holder.role, request.number)
-    return caller_of(request.holder.identity, holder).principal
+    holder = IamAttributes(request.signer.policies, request.signer.role, request.account_number)
+    return caller_of(request.signer.identity, holder).principal
 
 
 def arn_of_caller(request: IamRequest) -> str:
     """Return the caller's ARN as GetCallerIdentity reports it."""
     name = principal_of(request).user
-    if request.holder.role:
-        return f"arn:aws:sts::{request.number}:assumed-role/{name}"
-    return f"arn:aws:iam::{request.number}:user/{name}"
+    if request.signer.role:
+        return f"arn:aws:sts::{request.account_number}:assumed-role/{name}"
+    return f"arn:aws:iam::{request.account_number}:user/{name}"
 
 
 def _id_of_caller(request: IamRequest) -> str:
-    identity = request.holder.identity
-    if not request.holder.role:
+    identity = request.signer.identity
+    if not request.signer.role:
         return identity.user_id
     return f"{identity.user_id}:{identity.user_name.rpartition('/')[2]}"
 
 
-async def caller(request: IamRequest) -> Result:
+async def get_caller_identity(request: IamRequest) -> Result:
     """Handle GetCallerIdentity, which needs no permission."""
     return {
         "UserId": _id_of_caller(request),
-        "Account": request.number,
+        "Account": request.account_number,
         "Arn": arn_of_caller(request),
     }
 
@@ -73,14 +73,16 @@ def _render_credentials(issued: IssuedSession) -> dict[str, Any]:
     }
 
 
-async def session_token(request: IamRequest) -> Result:
+async def get_session_token(request: IamRequest) -> Result:
     """Handle GetSessionToken: issue a temporary key with a long-term key's rights."""
-    if request.holder.ends_us:
+    if request.signer.ends_us:
         raise QueryFault(
             "AccessDenied", "Cannot call GetSessionToken with session credentials", 403
         )
-    seconds = request.integer("DurationSeconds", SESSION_S, LEAST_S, SESSION_MAX_S)
-    issued = sessions.issue_session(request.authority, request.holder.identity.access_key, seconds)
+    seconds = request.integer("DurationSeconds", SESSION_S, SESSION_MIN_S, SESSION_MAX_S)
+    issued = sessions.issue_session(
+        request.identity_service, request.signer.identity.access_key, seconds
+    )
     return {"Credentials": _render_credentials(issued)}
 
 
@@ -93,12 +95,12 @@ async def assume_role(request: IamRequest) -> Result:
     """Handle AssumeRole: issue a temporary key that has only the role's permissions."""
     text = request.long_text("RoleArn", 2048)
     name = request.text("RoleSessionName", SESSION_NAME)
-    role = await _role(request, text)
+    role = await _get_role(request, text)
     context = {**request.context, "sts:rolesessionname": (name,)}
     if "ExternalId" in request.parameters:
         context["sts:externalid"] = (request.text("ExternalId", EXTERNAL_ID),)
     principal = principal_of(request)
-    context |= context_of(principal)
+    context |= principal_context(principal)
     owner = "" if role is None else ACCOUNT_PREFIX + role["project_id"]
     if role is None or not may_assume(principal, text, owner, _trust(role), context):
         message = (
@@ -106,14 +108,14 @@ async def assume_role(request: IamRequest) -> Result:
             f"resource: {text[:300]}"
         )
         raise QueryFault("AccessDenied", message, 403)
-    is_chained = bool(request.holder.role)
+    is_chained = bool(request.signer.role)
     max_s = min(role["session_max_s"], CHAINED_MAX_S) if is_chained else role["session_max_s"]
-    seconds = request.integer("DurationSeconds", min(ROLE_S, max_s), LEAST_S, max_s)
+    seconds = request.integer("DurationSeconds", min(ROLE_S, max_s), SESSION_MIN_S, max_s)
     issued = sessions.issue_session(
-        request.authority,
-        request.holder.identity.access_key,
+        request.identity_service,
+        request.signer.identity.access_key,
         seconds,
-        ends_us=request.holder.ends_us,
+        ends_us=request.signer.ends_us,
         role_id=role["id"],
         name=name,
         policy=_session_policy(request),
@@ -126,7 +128,7 @@ async def assume_role(request: IamRequest) -> Result:
     return {"Credentials": _render_credentials(issued), "AssumedRoleUser": user}
 
 
-async def _role(request: IamRequest, text: str) -> Row | None:
+async def _get_role(request: IamRequest, text: str) -> Row | None:
     """Return the role with the given ARN in any account, or None.
 
     Raises:
@@ -163,8 +165,8 @@ def _session_policy(request: IamRequest) -> str:
 
 
 OPERATIONS: dict[str, Operation] = {
-    "GetCallerIdentity": read_operation(caller),
-    "GetSessionToken": read_operation(session_token, "DurationSeconds"),
+    "GetCallerIdentity": read_operation(get_caller_identity),
+    "GetSessionToken": read_operation(get_session_token, "DurationSeconds"),
     "AssumeRole": read_operation(
         assume_role, "RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ExternalId"
     ),

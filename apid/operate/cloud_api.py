@@ -8,7 +8,7 @@ from urllib.parse import quote
 from apid.operate import rules
 from apid.operate.ring_api import RingApi
 from apid.operate.service import Service, as_faults
-from apid.operate.slow_requests import COUNT_MAX, traced
+from apid.operate.slow_requests import COUNT_MAX, find_request
 from apid.operate.why_object import explain
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
@@ -77,7 +77,7 @@ class CloudApi:
         call.allow()
         path = f"/compute/why/{quote(call.variables['server'], safe='')}"
         context = call.elevated(self._service.policy)
-        status, body = await self._service.apps.ask(context, "GET", path)
+        status, body = await self._service.apps.request(context, "GET", path)
         if status == 404:
             raise Fault(404, "There is no such server.")
         if status != 200:
@@ -96,7 +96,7 @@ class CloudApi:
         """Return a recent request from the logs, with its wait times if it was slow."""
         call.allow()
         logs, name = self._service.installation.logs, call.variables["request"]
-        trace = await self._service.run(lambda: traced(logs, name))
+        trace = await self._service.run(lambda: find_request(logs, name))
         if trace is None:
             raise Fault(
                 404, "The request was not found in this node's logs; its entry may have expired."

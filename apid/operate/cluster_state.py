@@ -12,18 +12,18 @@ from ring.epoch import Epoch
 from ring.moves import Move
 from ring.plan import ReplicaBytes
 from store.layout import layouts_of
-from store.rebalance.measure import State
-from store.repair.plan import Table
+from store.rebalance.measure import PlacementState
+from store.repair.plan import DeviceSummary
 
-Steps = frozenset[tuple[int, int, int]]  # Partition, source device ID and target device ID.
+PlannedMoves = frozenset[tuple[int, int, int]]  # Partition, source device ID and target device ID.
 
 
 class ClusterState(NamedTuple):
     """A point-in-time snapshot of the running cluster."""
 
     epoch: Epoch
-    tables: Mapping[int, Table]
-    state: State
+    tables: Mapping[int, DeviceSummary]
+    state: PlacementState
     # By device ID; nonzero while the device resynchronises (`store.repair.resync`).
     doubts: Mapping[int, int]
     statuses: Mapping[int, DeviceStatus] = MappingProxyType({})
@@ -48,7 +48,7 @@ class RebalanceProgress(NamedTuple):
     left_parts: int
     rate_bytes_s: float
     left_s: float | None
-    awaited: tuple[Device, ...] = ()
+    unresponsive_targets: tuple[Device, ...] = ()
 
 
 class QuorumStatus(NamedTuple):
@@ -60,12 +60,12 @@ class QuorumStatus(NamedTuple):
         serving: Devices that accept writes.
     """
 
-    silent: set[int]
-    doubtful: set[int]
+    unresponsive: set[int]
+    resyncing: set[int]
     serving: set[int]
 
 
-def bytes_of_moves(epoch: Epoch, tables: Mapping[int, Table]) -> ReplicaBytes:
+def bytes_of_moves(epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> ReplicaBytes:
     """Return a function that computes the bytes a move must transfer.
 
     It counts the pieces that the source holds for the move, or those of another replica.
@@ -103,7 +103,9 @@ def health(live: ClusterState | None) -> dict[str, Any]:
         row[0] += lag.missing
         row[1] += lag.missing_bytes
     failed = [names[device] for device in sorted(live.failed) if device in names]
-    resyncing = [names[device] for device, doubt in live.doubts.items() if doubt and device in names]
+    resyncing = [
+        names[device] for device, doubt in live.doubts.items() if doubt and device in names
+    ]
     return {
         "running": True,
         "joint": live.epoch.joint,

@@ -49,7 +49,7 @@ class Finding(NamedTuple):
     note: bool = False
 
 
-async def of_cloud(
+async def check_cloud(
     env: Env, installation: Installation, rows: Sequence[dict[str, Any]], agents: Agents
 ) -> list[Finding]:
     """Run the health checks for a running cloud.
@@ -59,19 +59,19 @@ async def of_cloud(
     config = installation.config()
     findings = [
         *map(process_finding, rows),
-        *certificate(
-            certificate_end(config), dt.datetime.fromtimestamp(env.wall_us() / 1e6, dt.UTC)
+        *check_certificate(
+            certificate_expiry(config), dt.datetime.fromtimestamp(env.wall_us() / 1e6, dt.UTC)
         ),
     ]
     findings += check_capacity(full_in_s(history(installation)))
     if warning := await env.offload(lambda: shared_disk_warning(installation)):
         findings.append(Finding("redundancy", True, warning, note=True))
     if config.cluster_listen is not None:
-        findings += await nodes(env, installation)
+        findings += await check_nodes(env, installation)
     if is_serving(rows, "apid"):
-        findings += await networks(agents)
+        findings += await check_networks(agents)
     try:
-        findings += await devices(env, installation)
+        findings += await check_devices(env, installation)
     except RingstackError as error:
         findings.append(Finding("devices", False, error.message))
     return findings
@@ -95,13 +95,15 @@ def process_finding(row: dict[str, Any]) -> Finding:
     if row.get("starting"):
         return Finding(name, True, "is starting", note=True)
     if row.get("silent"):
-        return Finding(name, False, advice(name, row["pid"]))
-    restarts = f", restarted {restart_count} time{'s' * (restart_count != 1)}" if restart_count else ""
+        return Finding(name, False, unresponsive_advice(name, row["pid"]))
+    restarts = (
+        f", restarted {restart_count} time{'s' * (restart_count != 1)}" if restart_count else ""
+    )
     text = "serves" if row["ready"] else f"is not ready; see `ringstack logs {name}`"
     return Finding(name, bool(row["ready"]), text + restarts)
 
 
-def advice(name: str, pid: int) -> str:
+def unresponsive_advice(name: str, pid: int) -> str:
     """Return advice for an unresponsive daemon."""
     return (
         "does not respond: it is restarted within a minute unless it is waiting for a disk "
@@ -110,7 +112,7 @@ def advice(name: str, pid: int) -> str:
     )
 
 
-def certificate_end(config: Config) -> dt.datetime | None:
+def certificate_expiry(config: Config) -> dt.datetime | None:
     """Return the HTTPS certificate's expiry, or None if it is missing or unreadable."""
     from cryptography import x509
 
@@ -123,7 +125,7 @@ def certificate_end(config: Config) -> dt.datetime | None:
     return loaded.not_valid_after_utc
 
 
-def certificate(end: dt.datetime | None, now: dt.datetime) -> Iterator[Finding]:
+def check_certificate(end: dt.datetime | None, now: dt.datetime) -> Iterator[Finding]:
     """Yield a finding with the remaining validity of the HTTPS certificate. Pure."""
     if end is not None:
         days = (end - now).days
@@ -140,7 +142,7 @@ def check_capacity(left_s: float | None) -> Iterator[Finding]:
         yield Finding("space", True, f"{when}: add a disk (`ringstack ring add`)", note=True)
 
 
-async def nodes(env: Env, installation: Installation) -> list[Finding]:
+async def check_nodes(env: Env, installation: Installation) -> list[Finding]:
     """Check that each node responds, and report its ring version."""
     try:
         rows = await node_statuses(env, installation, membership_of(installation))
@@ -156,15 +158,15 @@ async def nodes(env: Env, installation: Installation) -> list[Finding]:
     ]
 
 
-async def networks(agents: Agents) -> list[Finding]:
+async def check_networks(agents: Agents) -> list[Finding]:
     """Return findings for the faults that the network agents report."""
     try:
-        return faults_of(await agents())
+        return network_findings(await agents())
     except RingstackError as error:
         return [Finding("networks", False, f"{error.message}; see `ringstack logs apid`")]
 
 
-def faults_of(agents: list[dict[str, Any]]) -> list[Finding]:
+def network_findings(agents: list[dict[str, Any]]) -> list[Finding]:
     """Return one finding per healthy network host, and one per fault. Pure."""
     findings = []
     for agent in agents:
@@ -190,7 +192,7 @@ def faults_of(agents: list[dict[str, Any]]) -> list[Finding]:
     return findings
 
 
-async def devices(
+async def check_devices(
     env: Env,
     installation: Installation,
     timeout_s: float = RESPONSE_TIMEOUT_S,
@@ -203,14 +205,14 @@ async def devices(
         paths = paths_by_daemon.setdefault(objectd_name(device.address), {})
         paths[device.name] = installation.device_path(device.path)
     queries = (
-        _devices_of(env, installation, name, paths_by_daemon[name], timeout_s)
+        _check_daemon_devices(env, installation, name, paths_by_daemon[name], timeout_s)
         for name in sorted(paths_by_daemon)
         if only is None or name in only
     )
     return [finding for findings in await asyncio.gather(*queries) for finding in findings]
 
 
-async def _devices_of(
+async def _check_daemon_devices(
     env: Env, installation: Installation, name: str, paths: dict[str, Path], timeout_s: float
 ) -> list[Finding]:
     """Query one storage daemon and return findings for its devices.
@@ -221,7 +223,7 @@ async def _devices_of(
     try:
         async with asyncio.timeout(timeout_s):
             await link.wait_up(timeout_s)
-            frame = await link.ask(wire.STATUS, 0, b"")
+            frame = await link.request(wire.STATUS, 0, b"")
     except TimeoutError:
         frame = None
     finally:

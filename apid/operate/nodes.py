@@ -56,7 +56,7 @@ async def node_statuses(
     return list(await asyncio.gather(*(query_member(member) for member in membership.members)))
 
 
-async def of_cloud(env: Env, installation: Installation) -> list[dict[str, Any]]:
+async def all_node_statuses(env: Env, installation: Installation) -> list[dict[str, Any]]:
     """Return the status of all nodes, including for a single-node cloud."""
     config = installation.config()
     if config.cluster_listen is not None:

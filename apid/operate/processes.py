@@ -59,11 +59,11 @@ def processes(installation: Installation) -> list[dict[str, Any]]:
             "restarts": 0,
             "ready": True,
         }
-        for name, helper in helpers_of(installation)
+        for name, helper in helper_processes(installation)
     ]
 
 
-def helpers_of(installation: Installation) -> list[tuple[str, int]]:
+def helper_processes(installation: Installation) -> list[tuple[str, int]]:
     """Return the name and PID of each helper program that this cloud's agents run."""
     helpers: dict[int, tuple[str, int]] = {}  # Name and parent PID, by PID.
     data_prefix = bytes(installation.data) + b"/"

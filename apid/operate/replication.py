@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from apid.operate.cluster_state import (
     ClusterState,
+    PlannedMoves,
     QuorumStatus,
     RebalanceProgress,
-    Steps,
     bytes_of_moves,
 )
 from ring.epoch import Epoch
@@ -22,12 +22,12 @@ from ring.store import RingStore
 from store.cluster import Cluster
 from store.rebalance.estimate import Estimate
 from store.rebalance.measure import measure, movement
-from store.repair.plan import Table
+from store.repair.plan import DeviceSummary
 from store.repair.resync import doubts_of
 from store.repair.tables import fetch_all
 from store.statuses import statuses_of
 
-TIMED_S = 2.0
+SAMPLE_INTERVAL_S = 2.0
 
 
 async def sample_cluster(cluster: Cluster, *, hurried: bool = False) -> ClusterState:
@@ -43,7 +43,7 @@ async def sample_cluster(cluster: Cluster, *, hurried: bool = False) -> ClusterS
     return ClusterState(epoch, tables, measure(epoch, tables), doubts, statuses)
 
 
-async def sample_twice(cluster: Cluster, interval_s: float = TIMED_S) -> ClusterState:
+async def sample_twice(cluster: Cluster, interval_s: float = SAMPLE_INTERVAL_S) -> ClusterState:
     """Return the cluster state, sampling twice if needed to measure the repair rate."""
     live = await sample_cluster(cluster)
     if not live.state.missing_bytes:
@@ -72,11 +72,13 @@ class RebalanceMonitor:
         self._future = _FutureMoves(0, 0, 0)
 
     @property
-    def future_moves(self) -> Steps:
+    def future_moves(self) -> PlannedMoves:
         """The copies that future epochs will move."""
         return self._future.copies
 
-    async def progress(self, tables: Mapping[int, Table] | None = None) -> RebalanceProgress | None:
+    async def progress(
+        self, tables: Mapping[int, DeviceSummary] | None = None
+    ) -> RebalanceProgress | None:
         """Return the progress of the ring change, or None if no change is in progress.
 
         Pass `tables` to reuse device contents that were just fetched.
@@ -122,10 +124,10 @@ class _FutureMoves(NamedTuple):
     after: int
     size_bytes: int
     parts: int
-    copies: Steps = frozenset()
+    copies: PlannedMoves = frozenset()
 
 
-def _future_moves(goal: Goal, epoch: Epoch, tables: Mapping[int, Table]) -> _FutureMoves:
+def _future_moves(goal: Goal, epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> _FutureMoves:
     """Compute the data movement of the epochs after `epoch`."""
     from ring.build import build_all
 

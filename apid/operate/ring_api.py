@@ -11,7 +11,7 @@ from apid.operate import ring_change, rules
 from apid.operate.cluster_state import ClusterState, RebalanceProgress
 from apid.operate.replication import quorum_status
 from apid.operate.ring_change import NewDevice, RingPlan
-from apid.operate.ring_report import SLICES_MAX, places, report
+from apid.operate.ring_report import SLICES_MAX, placement_map, report
 from apid.operate.service import RingSnapshot, Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
@@ -30,11 +30,11 @@ def weight(value: Any, where: str) -> None:
         raise invalid_field(where, value, "is not between 0 and 1e9")
 
 
-def _inner(name: str, check: Check) -> Check:
+def _single_key_schema(name: str, check: Check) -> Check:
     return ObjectSchema({name: check}, required=(name,), more=False)
 
 
-ADD_SCHEMA = _inner(
+ADD_SCHEMA = _single_key_schema(
     "device",
     ObjectSchema(
         {
@@ -49,10 +49,12 @@ ADD_SCHEMA = _inner(
         more=False,
     ),
 )
-WEIGHT_SCHEMA = _inner("device", ObjectSchema({"weight": weight}, required=("weight",), more=False))
+WEIGHT_SCHEMA = _single_key_schema(
+    "device", ObjectSchema({"weight": weight}, required=("weight",), more=False)
+)
 REPLACE_SCHEMA = ObjectSchema({"accept_loss": boolean}, more=False)
 APPLY_SCHEMA = ObjectSchema({"staged": array(text())}, more=False)
-THROTTLE_SCHEMA = _inner(
+THROTTLE_SCHEMA = _single_key_schema(
     "throttle",
     ObjectSchema({"paused": boolean, "rate_bytes_s": integer(0, RATE_BYTES_S_MAX)}, more=False),
 )
@@ -94,7 +96,7 @@ class RingApi:
         throttle = self._service.store.throttle()
         body = report(snapshot.live, snapshot.moving) | {
             "looked_us": snapshot.sampled_us,
-            "change": change_of(snapshot.goal, snapshot.stand, throttle),
+            "change": render_change(snapshot.goal, snapshot.progress, throttle),
             "staged": snapshot.staged,
         }
         body["space"] |= await self._service.space.get()
@@ -102,7 +104,7 @@ class RingApi:
         if slices:
             if not slices.isdecimal() or not 0 < int(slices[:9]) <= SLICES_MAX:
                 raise bad_request(f"slices must be a number from 1 to {SLICES_MAX}")
-            body["places"] = places(snapshot.live, snapshot.moving, int(slices))
+            body["places"] = placement_map(snapshot.live, snapshot.moving, int(slices))
         return body
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
@@ -204,7 +206,7 @@ class RingApi:
         return {"throttle": {"paused": updated.paused, "rate_bytes_s": updated.rate_bytes_s}}
 
 
-def change_of(
+def render_change(
     goal: Goal | None, progress: RebalanceProgress | None, throttle: Throttle
 ) -> dict[str, Any] | None:
     """Render the progress of a ring change, or return None if there is no change.

@@ -17,7 +17,7 @@ from apid.operate.cluster_state import ClusterState, QuorumStatus, bytes_of_move
 from apid.operate.ring_facts import critical_nodes, staged_changes
 from core.errors import Conflict, NotFound, Refused
 from core.installation import IDENTITY, RENAMING, Installation
-from core.real import check_writable, leave_to_owner, make_directory
+from core.real import check_writable, chown_to_owner, make_directory
 from core.rpc.mtls import Trust
 from ring.device import Device
 from ring.draft import Draft
@@ -88,7 +88,7 @@ def check_primary_node(installation: Installation) -> None:
         )
     if not installation.exists or installation.config().cluster_listen is None:
         return
-    primary = Trust(installation.identity).roster().keeper
+    primary = Trust(installation.identity).membership().keeper
     if primary != installation.config().node:
         raise Conflict(
             "NotTheKeeper", f"the ring is managed on primary node {primary}: change it there"
@@ -115,14 +115,14 @@ def add_device(installation: Installation, requested: NewDevice, *, made: bool =
             zone=requested.zone,
             node=requested.node,
             address=requested.address or _next_address(installation, requested.node, draft.devices),
-            path=_usable(installation, requested, draft.devices, made=made),
+            path=_prepare_device_path(installation, requested, draft.devices, made=made),
             weight=requested.weight,
         )
         store.write_draft(draft.with_device(device))
     return device
 
 
-def _usable(
+def _prepare_device_path(
     installation: Installation, requested: NewDevice, devices: tuple[Device, ...], *, made: bool
 ) -> str:
     """Return the device's directory, validating it if it is on this machine.
@@ -141,12 +141,12 @@ def _usable(
     if made and not directory.is_dir():
         try:
             make_directory(directory)
-            leave_to_owner(directory, of=installation.data)
+            chown_to_owner(directory, of=installation.data)
         except OSError:
             raise Refused(
                 "NoDevice", f"{directory} is not a directory and cannot be created"
             ) from None
-    if not directory.is_dir() or not installation.takes_device(directory):
+    if not directory.is_dir() or not installation.accepts_device(directory):
         raise Refused(
             "NoDevice",
             f"{directory} is no empty directory for a device of node {requested.node}: mount "
@@ -162,9 +162,11 @@ def _next_address(installation: Installation, node: str, devices: tuple[Device, 
     node_devices = devices_of(devices, node)
     if installation.exists and node == installation.config().node:
         config = installation.config()
-        return next_address(installation.listens(config), node_devices, config.objectd_count)
+        return next_address(
+            installation.objectd_base_address(config), node_devices, config.objectd_count
+        )
     trust = Trust(installation.identity)
-    member = trust.roster().member(node) if trust.exists else None
+    member = trust.membership().member(node) if trust.exists else None
     if member is None:
         raise Refused(
             "AddressNeeded",
@@ -231,9 +233,9 @@ def replace_device(
         number = _next_id(draft, current)
         new = dataclasses.replace(old, id=number, name=f"device-{number}")
         draft = draft.without_device(old_id).with_device(new)
-        lost_ids = {old_id, *(quorum.silent - {remaining.id for remaining in draft.devices})}
+        lost_ids = {old_id, *(quorum.unresponsive - {remaining.id for remaining in draft.devices})}
         label = f"device {', '.join(map(str, sorted(lost_ids)))}"
-        store.declare_lost(lost_ids, label, doubtful=quorum.doubtful, accept_loss=accept_loss)
+        store.declare_lost(lost_ids, label, doubtful=quorum.resyncing, accept_loss=accept_loss)
         store.write_draft(draft)
     return number
 
@@ -270,7 +272,7 @@ def staged_ring(store: RingStore) -> Draft:
     if current is not None and not store.has_draft():
         return Draft(current.settings, current.policies, current.devices)
     draft = store.draft()
-    return draft if current is None else draft.with_all_copies()
+    return draft if current is None else draft.with_max_replicas()
 
 
 def discard_staged(installation: Installation) -> None:
@@ -294,7 +296,9 @@ def plan(installation: Installation, live: ClusterState | None) -> RingPlan:
     store = RingStore(installation.ring)
     draft, current = staged_ring(store), store.current()
     changes = build_changes(draft, _stable(current))
-    return RingPlan(draft, current, changes, _sum(installation, live, current, changes))
+    return RingPlan(
+        draft, current, changes, _summarize_changes(installation, live, current, changes)
+    )
 
 
 def apply(
@@ -324,7 +328,11 @@ def apply(
         if active_goal is not None and active_goal.draft == planned.draft:
             return planned._replace(moving=True)
         store.write_draft(planned.draft)
-        moves = planned.plan.parts or active_goal is not None or _leaves_out(current, planned.changes)
+        moves = (
+            planned.plan.parts
+            or active_goal is not None
+            or _removes_device(current, planned.changes)
+        )
         if moves and current is not None and _holds_data(installation, current):
             planned_bytes = planned.plan.bytes or 0
             # A rollback returns to the ring from before the first of the unfinished applies.
@@ -339,7 +347,7 @@ def apply(
     return planned
 
 
-def _leaves_out(current: Epoch | None, changes: Sequence[Change]) -> bool:
+def _removes_device(current: Epoch | None, changes: Sequence[Change]) -> bool:
     """Return True if a device leaves the ring.
 
     Only the running cloud can determine whether that device still holds data.
@@ -361,7 +369,7 @@ def build_changes(draft: Draft, current: Epoch | None) -> list[Change]:
     return build_all(draft, current)
 
 
-def _sum(
+def _summarize_changes(
     installation: Installation,
     live: ClusterState | None,
     current: Epoch | None,

@@ -9,7 +9,7 @@ from typing import Any
 from ring.draft import Draft
 from ring.epoch import Epoch, Location
 
-Held = dict[int, dict[int, int]]  # width -> device id -> partitions
+PartitionCounts = dict[int, dict[int, int]]  # width -> device id -> partitions
 
 
 def staged_changes(draft: Draft, current: Epoch | Draft | None) -> list[str]:
@@ -32,7 +32,7 @@ def staged_changes(draft: Draft, current: Epoch | Draft | None) -> list[str]:
     for device_id in sorted(old.keys() & new.keys()):
         before, after = dataclasses.asdict(old[device_id]), dataclasses.asdict(new[device_id])
         lines += [
-            f"device {device_id}: {field} {_plain(before[field])} to {_plain(after[field])}"
+            f"device {device_id}: {field} {_format_value(before[field])} to {_format_value(after[field])}"
             for field in before
             if before[field] != after[field]
         ]
@@ -55,10 +55,10 @@ def critical_nodes(epoch: Epoch | None) -> list[str]:
     device_ids = {
         name: {device.id for device in epoch.devices if device.node == name} for name in nodes
     }
-    return [name for name in nodes if epoch.without_majority(device_ids[name])]
+    return [name for name in nodes if epoch.count_without_majority(device_ids[name])]
 
 
-def partition_counts(epoch: Epoch | None) -> Held:
+def partition_counts(epoch: Epoch | None) -> PartitionCounts:
     """Return the partition count of each device by width, or {} without an epoch."""
     if epoch is None:
         return {}
@@ -69,7 +69,7 @@ def partition_counts(epoch: Epoch | None) -> Held:
     }
 
 
-def describe(source: Draft | Epoch, counts: Held) -> dict[str, Any]:
+def describe(source: Draft | Epoch, counts: PartitionCounts) -> dict[str, Any]:
     """Return the devices and policies as plain data."""
     return {
         "devices": [
@@ -95,5 +95,5 @@ def describe_location(epoch: Epoch, subject: str, key: bytes, location: Location
     }
 
 
-def _plain(value: object) -> str:
+def _format_value(value: object) -> str:
     return f"{value:g}" if isinstance(value, float) else str(value)

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from apid.operate.cluster_state import ClusterState, Steps, health
+from apid.operate.cluster_state import ClusterState, PlannedMoves, health
 from objectd.wire import DeviceStatus
 from ring.device import Device
 from ring.epoch import Epoch
@@ -23,7 +23,7 @@ class Moving(NamedTuple):
     """The copies that are moving now, and those that future epochs will move."""
 
     now: Copies = frozenset()
-    later: Steps = frozenset()
+    later: PlannedMoves = frozenset()
 
 
 def width_of(epoch: Epoch) -> int:
@@ -94,12 +94,14 @@ def report(live: ClusterState, moving: Moving) -> dict[str, Any]:
                 "missing": sum(device == ring_device.id for _, device in lost),
                 "arriving": arriving[ring_device.id],
                 "leaving": leaving[ring_device.id],
-                **_numbers(ring_device, live, disks),
+                **_device_usage(ring_device, live, disks),
             }
             for ring_device in epoch.devices
         ],
         "missing": len(missing_by_partition),
-        "out_of_reach": sum((width - count) * 2 <= width for count in missing_by_partition.values()),
+        "out_of_reach": sum(
+            (width - count) * 2 <= width for count in missing_by_partition.values()
+        ),
         "space": dict(zip(("used_bytes", "free_bytes"), space_of(live), strict=True)),
         "health": health(live),
     }
@@ -129,7 +131,7 @@ def disks_of(devices: Iterable[Device], statuses: Mapping[int, DeviceStatus]) ->
     return disks
 
 
-def _numbers(device: Device, live: ClusterState, disks: Mapping[int, Disk]) -> dict[str, Any]:
+def _device_usage(device: Device, live: ClusterState, disks: Mapping[int, Disk]) -> dict[str, Any]:
     """Return a device's state and usage.
 
     `disk_bytes` is the usage of all ring devices on its disk plus the disk's free space.
@@ -154,7 +156,7 @@ def _numbers(device: Device, live: ClusterState, disks: Mapping[int, Disk]) -> d
     }
 
 
-def places(live: ClusterState, moving: Moving, slices: int) -> dict[str, Any]:
+def placement_map(live: ClusterState, moving: Moving, slices: int) -> dict[str, Any]:
     """Return the placement of copies in at most `slices` slices of the ring.
 
     Each slice covers `each` consecutive partitions and shows the primary devices of the first.
@@ -177,7 +179,7 @@ def places(live: ClusterState, moving: Moving, slices: int) -> dict[str, Any]:
     return {
         "each": each,
         "copies": rows,
-        **{name: _marked(epoch, copies, width, each) for name, copies in marks.items()},
+        **{name: _marked_cells(epoch, copies, width, each) for name, copies in marks.items()},
     }
 
 
@@ -185,7 +187,9 @@ def _location_key(device: Device) -> tuple[int, int, str, int]:
     return device.region, device.zone, device.node, device.id
 
 
-def _marked(epoch: Epoch, copies: Collection[tuple[int, int]], width: int, each: int) -> list[Any]:
+def _marked_cells(
+    epoch: Epoch, copies: Collection[tuple[int, int]], width: int, each: int
+) -> list[Any]:
     """Return copies as [row, slice], where row is the device's rank in its partition.
 
     If there are few copies, any partition marks its slice, so that none is overlooked. Otherwise

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from apid.operate import health_checks
 from apid.operate.cluster_state import ClusterState, RebalanceProgress
-from apid.operate.nodes import of_cloud
+from apid.operate.nodes import all_node_statuses
 from apid.operate.processes import processes
 from apid.operate.replication import RebalanceMonitor, sample_cluster
 from apid.operate.ring_change import staged_ring
@@ -32,15 +32,15 @@ from core.installation import Installation
 from ring.goal import Goal
 from ring.store import RingStore
 from store.cluster import Cluster
-from store.rebalance.measure import arriving
+from store.rebalance.measure import pending_copies
 
 log = logging.getLogger("ringstack.operate")
 
-RING_FRESH_S = 1.5
-SPACE_FRESH_S = 60.0
+RING_TTL_S = 1.5
+SPACE_TTL_S = 60.0
 CAPACITY_INTERVAL_S = 3600.0
-LOOK_EVERY_S = 60.0  # Interval between checks for whether a usage sample is due.
-FINDINGS_FRESH_S = 10.0
+POLL_INTERVAL_S = 60.0  # Interval between checks for whether a usage sample is due.
+FINDINGS_TTL_S = 10.0
 SETTLE_S = 0.3  # Time for in-flight writes to reach all replicas.
 
 T = TypeVar("T")
@@ -54,7 +54,7 @@ class RingSnapshot(NamedTuple):
 
     live: ClusterState
     moving: Moving
-    stand: RebalanceProgress | None
+    progress: RebalanceProgress | None
     goal: Goal | None
     staged: list[str]
     sampled_us: int
@@ -88,12 +88,12 @@ class Service:
         self.policy = policy
         self.apps = apps
         self.store = RingStore(installation.ring)
-        self._watch = RebalanceMonitor(self.store, cluster)
-        self.ring = TtlCache(self._sample_ring, RING_FRESH_S)
-        self.health = TtlCache(self._run_health_checks, FINDINGS_FRESH_S)
-        self.space = TtlCache(self._read_space, SPACE_FRESH_S)
-        self.nodes = TtlCache(lambda: of_cloud(env, installation), FINDINGS_FRESH_S)
-        self.slow = TtlCache(self._read_logs, FINDINGS_FRESH_S)
+        self._monitor = RebalanceMonitor(self.store, cluster)
+        self.ring = TtlCache(self._sample_ring, RING_TTL_S)
+        self.health = TtlCache(self._run_health_checks, FINDINGS_TTL_S)
+        self.space = TtlCache(self._read_space, SPACE_TTL_S)
+        self.nodes = TtlCache(lambda: all_node_statuses(env, installation), FINDINGS_TTL_S)
+        self.slow = TtlCache(self._read_logs, FINDINGS_TTL_S)
 
     async def run(self, function: Callable[[], T]) -> T:
         """Run blocking work in a thread, converting rejections to a Fault."""
@@ -115,7 +115,7 @@ class Service:
         points = await self.env.offload(lambda: history(self.installation))
         sampled_us = points[-1].wall_us if points else 0
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             if 0 <= self.env.wall_us() - sampled_us < CAPACITY_INTERVAL_S * 1e6:
                 continue
             try:
@@ -138,22 +138,22 @@ class Service:
         if live.state.lagging:
             await asyncio.sleep(SETTLE_S)
             live = with_persistent_lag(live, await sample_cluster(self.cluster, hurried=True))
-        progress = await self._watch.progress(live.tables)
-        now = arriving(live.epoch, live.tables) if progress is not None else frozenset()
+        progress = await self._monitor.progress(live.tables)
+        now = pending_copies(live.epoch, live.tables) if progress is not None else frozenset()
         goal = self.store.goal()
         staged = staged_changes(staged_ring(self.store), goal.draft if goal else live.epoch)
-        moving = Moving(now, self._watch.future_moves)
+        moving = Moving(now, self._monitor.future_moves)
         return RingSnapshot(live, moving, progress, goal, staged, self.env.wall_us())
 
     async def _run_health_checks(self) -> Health:
         rows = await self.env.offload(lambda: processes(self.installation))
-        findings = await health_checks.of_cloud(self.env, self.installation, rows, self._agents)
+        findings = await health_checks.check_cloud(self.env, self.installation, rows, self._agents)
         return Health(findings, rows, self.env.wall_us())
 
     async def _agents(self) -> list[dict[str, Any]]:
         """Return the agents that the network service lists."""
         context = RequestContext(self.policy, SERVICE)
-        status, body = await self.apps.ask(context, "GET", "/network/v2.0/agents")
+        status, body = await self.apps.request(context, "GET", "/network/v2.0/agents")
         if status != 200:
             raise Unavailable("Networks", f"the network service returned status {status}")
         agents: list[dict[str, Any]] = body["agents"]

@@ -16,7 +16,7 @@ from objectd import wire as objects
 
 TAIL_BYTES = 1 << 20  # Read from the end of each log; about 8,000 requests.
 COUNT_MAX = 100
-WORDS = {  # Labels for frame types; other types are shown by number.
+OPERATION_LABELS = {  # Labels for frame types; other types are shown by number.
     str(number): word
     for number, word in {
         objects.PREPARE: "prepare a name",
@@ -74,12 +74,14 @@ def slowest(logs: Path, count: int = COUNT_MAX) -> list[dict[str, Any]]:
 
     The `daemon` field names the process that served each.
     """
-    lines = ((path.stem, line) for path in sorted(logs.glob("*.log")) for line in lines_of(path))
+    lines = (
+        (path.stem, line) for path in sorted(logs.glob("*.log")) for line in read_requests(path)
+    )
     chosen = heapq.nlargest(count, lines, key=lambda entry: entry[1][5])
     return [_render_request(daemon, line) for daemon, line in chosen]
 
 
-def traced(logs: Path, request_id: str) -> dict[str, Any] | None:
+def find_request(logs: Path, request_id: str) -> dict[str, Any] | None:
     """Return one request from the logs, or None if no log still contains it.
 
     If the request was slow, `calls` lists its calls in start order. `reasons` lists the logged
@@ -90,12 +92,14 @@ def traced(logs: Path, request_id: str) -> dict[str, Any] | None:
     calls: list[dict[str, Any]] = []
     reasons: list[str] = []
     for path in sorted(logs.glob("*.log")):
-        for line in _end_of(path):
+        for line in _tail(path):
             if encoded_id not in line:
                 continue
             try:
                 if line.startswith(b'{"trace":'):
-                    calls = [_call(*call_fields) for call_fields in _decode_trace(line).calls]
+                    calls = [
+                        _render_call(*call_fields) for call_fields in _decode_trace(line).calls
+                    ]
                 elif line.startswith(b'{"why":'):
                     reasons += _decode_reasons(line).said
                 elif line.startswith(b'["'):
@@ -119,10 +123,12 @@ def _render_request(daemon: str, line: Line) -> dict[str, Any]:
     }
 
 
-def _call(operation: str, where: str, device: int, after_us: int, took_us: int) -> dict[str, Any]:
+def _render_call(
+    operation: str, where: str, device: int, after_us: int, took_us: int
+) -> dict[str, Any]:
     """Render a call. `took_us` is None if the call was still pending when the request ended."""
     return {
-        "what": WORDS.get(operation, operation),
+        "what": OPERATION_LABELS.get(operation, operation),
         "where": where,
         "device": device if device >= 0 else None,
         "after_us": after_us,
@@ -130,9 +136,9 @@ def _call(operation: str, where: str, device: int, after_us: int, took_us: int) 
     }
 
 
-def lines_of(path: Path) -> Iterator[Line]:
+def read_requests(path: Path) -> Iterator[Line]:
     """Yield the requests in the tail of a log, skipping other or truncated lines."""
-    for line in _end_of(path):
+    for line in _tail(path):
         if line.startswith(b'["'):
             try:
                 yield _decode(line)
@@ -140,7 +146,7 @@ def lines_of(path: Path) -> Iterator[Line]:
                 continue
 
 
-def _end_of(path: Path) -> list[bytes]:
+def _tail(path: Path) -> list[bytes]:
     with path.open("rb") as file:
         file.seek(max(0, path.stat().st_size - TAIL_BYTES))
         return file.read().splitlines()

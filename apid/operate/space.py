@@ -32,7 +32,9 @@ def growth_rate(points: Sequence[Point]) -> float | None:
     mean_s, mean = sum(times) / len(recent), sum(point.used_bytes for point in recent) / len(recent)
     variance_sum = sum((time_s - mean_s) ** 2 for time_s in times)
     pairs = zip(times, recent, strict=True)
-    return sum((time_s - mean_s) * (point.used_bytes - mean) for time_s, point in pairs) / variance_sum
+    return (
+        sum((time_s - mean_s) * (point.used_bytes - mean) for time_s, point in pairs) / variance_sum
+    )
 
 
 def full_in_s(points: Sequence[Point]) -> float | None:

@@ -21,7 +21,7 @@ class TtlCache(Generic[T]):
 
     def __init__(self, fetch: Callable[[], Awaitable[T]], ttl_s: float) -> None:
         self._fetch = fetch
-        self._fresh_s = ttl_s
+        self._ttl_s = ttl_s
         # The start time of the fetch, and its result.
         self._cached: tuple[float, T] | None = None
         self._fetching: asyncio.Task[T] | None = None
@@ -30,12 +30,12 @@ class TtlCache(Generic[T]):
     async def get(self) -> T:
         """Return a fresh value, or one that is at most `STALE_S` seconds old."""
         cached, now_s = self._cached, asyncio.get_running_loop().time()
-        if cached is not None and cached[0] >= now_s - self._fresh_s:
+        if cached is not None and cached[0] >= now_s - self._ttl_s:
             return cached[1]
         if self._fetching is None or self._fetching.done():
             self._fetching = asyncio.create_task(self._refresh())
             self._tasks.add(self._fetching)
-            self._fetching.add_done_callback(self._ended)
+            self._fetching.add_done_callback(self._on_done)
         fetching = self._fetching
         if cached is not None and cached[0] >= now_s - STALE_S:
             await asyncio.wait({fetching}, timeout=WAIT_S)
@@ -54,7 +54,7 @@ class TtlCache(Generic[T]):
             self._cached = began_s, value
         return value
 
-    def _ended(self, task: asyncio.Task[T]) -> None:
+    def _on_done(self, task: asyncio.Task[T]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
             task.exception()  # Mark the exception as retrieved; any waiters have received it.

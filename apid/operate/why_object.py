@@ -67,7 +67,8 @@ async def explain(cluster: Cluster, where: ObjectName, *, paused: bool) -> dict[
         pass
     copies = await _register_copies(placement, range_id, where.name.encode(), version)
     blobs = [
-        await _blob(placement, extent, paused=paused) for extent in list(extents)[:BLOBS_SHOWN_MAX]
+        await _explain_blob(placement, extent, paused=paused)
+        for extent in list(extents)[:BLOBS_SHOWN_MAX]
     ]
     return {
         "object": f"{where.container}/{where.name}",
@@ -81,7 +82,7 @@ async def explain(cluster: Cluster, where: ObjectName, *, paused: bool) -> dict[
             "partition": partition,
             "since_epoch": epoch.since[partition],
             "copies": [copy.to_json() for copy in copies],
-            "next": _next_of_register(copies),
+            "next": _next_register_step(copies),
         },
         "inline": bool(version) and not extents,
         "blobs": blobs,
@@ -98,20 +99,20 @@ async def _register_copies(
     for position, target in enumerate(targets):
         try:
             reply = await asyncio.wait_for(
-                target.link.ask(wire.READ, target.device, wire.encode(read)), RESPONSE_TIMEOUT_S
+                target.link.request(wire.READ, target.device, wire.encode(read)), RESPONSE_TIMEOUT_S
             )
         except TimeoutError:
             state = "silent"
         else:
-            state = _state(reply.status, reply.head, version)
+            state = _register_state(reply.status, reply.head, version)
         role = "replica"
-        if not majority.shared(position):
+        if not majority.in_all_sets(position):
             role = "joining" if position in majority.sets[0] else "leaving"
         copies.append(Copy(placement.epoch.device(target.device), role, state))
     return copies
 
 
-def _state(status: int, head: bytes, version: bytes) -> str:
+def _register_state(status: int, head: bytes, version: bytes) -> str:
     if status == wire.CORRUPT:
         return "bad"
     if status != wire.OK:
@@ -122,7 +123,7 @@ def _state(status: int, head: bytes, version: bytes) -> str:
     return "older" if any(register.ballot) else "absent"
 
 
-def _next_of_register(copies: list[Copy]) -> str:
+def _next_register_step(copies: list[Copy]) -> str:
     if any(copy.role == "joining" and copy.state != "good" for copy in copies):
         return "the joining device catches up; until then both replica sets decide"
     if any(copy.state in {"older", "absent", "bad"} for copy in copies):
@@ -132,7 +133,7 @@ def _next_of_register(copies: list[Copy]) -> str:
     return "nothing: every replica agrees"
 
 
-async def _blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[str, Any]:
+async def _explain_blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[str, Any]:
     """Return the devices that hold each piece of a blob, and their states."""
     policy = placement.policies[extent.policy]
     epoch = placement.epoch
@@ -142,13 +143,13 @@ async def _blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[s
     targets = placement.targets
     copies = []
     for device, piece in zip(primaries, layout.pieces, strict=False):
-        state = await _piece(targets[device.id], extent.blob, piece)
+        state = await _piece_state(targets[device.id], extent.blob, piece)
         role = f"fragment {piece}" if layout.coded else "replica"
         copies.append(Copy(device, role, state))
     missing = [copy for copy in copies if copy.state != "good"]
     source = epoch.source(partition, policy.width)
     if missing and source is not None:
-        state = await _piece(
+        state = await _piece_state(
             targets[source.device.id],
             extent.blob,
             layout.pieces[min(source.replica, len(layout.pieces) - 1)],
@@ -161,11 +162,11 @@ async def _blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[s
         "partition": partition,
         "enough": layout.enough,
         "copies": [copy.to_json() for copy in copies],
-        "next": _next_of_blob(missing, moving=source is not None, paused=paused),
+        "next": _next_blob_step(missing, moving=source is not None, paused=paused),
     }
 
 
-async def _piece(target: Target, blob: bytes, piece: int) -> str:
+async def _piece_state(target: Target, blob: bytes, piece: int) -> str:
     head = wire.encode(maintenance_wire.HaveCall([(blob, piece)]))
     try:
         (is_present,) = maintenance_wire.decode_have(
@@ -176,7 +177,7 @@ async def _piece(target: Target, blob: bytes, piece: int) -> str:
     return "good" if is_present else "absent"
 
 
-def _next_of_blob(missing: list[Copy], *, moving: bool, paused: bool) -> str:
+def _next_blob_step(missing: list[Copy], *, moving: bool, paused: bool) -> str:
     if not missing:
         return "nothing: it is complete"
     if any(copy.state == "silent" for copy in missing):

@@ -42,7 +42,7 @@ async def open_block_storage(
 ) -> BlockStorageParts:
     """Migrate the tables and build the block storage service.
 
-    The caller must run `worker.run_for_ever`.
+    The caller must run `worker.run_forever`.
     """
     env, api = identity_service.env, api_url(config)
     service = Service(

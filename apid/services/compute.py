@@ -56,7 +56,7 @@ async def open_compute(
 ) -> ComputeParts:
     """Migrate the tables and build the compute service.
 
-    The caller must run `worker.run_for_ever`.
+    The caller must run `worker.run_forever`.
     """
     env, api = identity_service.env, api_url(config)
     service = Service(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from apid.operate.app import PREFIX as OPERATE_PREFIX
 from authd.app import PREFIX, open_service
-from authd.bootstrap import Plan, add_new_services, bootstrap, update_endpoint_address
+from authd.bootstrap import BootstrapPlan, add_new_services, bootstrap, update_endpoint_address
 from authd.service import Service
 from blockd.app import PREFIX as VOLUME_PREFIX
 from computed.app import PREFIX as COMPUTE_PREFIX
@@ -24,11 +24,11 @@ from stackd.app import PREFIX as ORCHESTRATION_PREFIX
 from stackd.app import QUERY_PREFIX as CLOUDFORMATION_PREFIX
 
 
-def plan_of(config: Config, secrets: Secrets) -> Plan:
+def bootstrap_plan(config: Config, secrets: Secrets) -> BootstrapPlan:
     """Return the bootstrap plan for a new cloud."""
     project_name, _, admin_name = secrets.user.partition(":")
     api = api_url(config)
-    return Plan(
+    return BootstrapPlan(
         admin_name=admin_name,
         admin_password=secrets.key,
         admin_project_name=project_name,
@@ -57,7 +57,7 @@ def is_single_node(installation: Installation, config: Config) -> bool:
     """Return True if this is the cloud's only node."""
     if config.cluster_listen is None:
         return True
-    return len(Trust(installation.identity).roster().members) == 1
+    return len(Trust(installation.identity).membership().members) == 1
 
 
 async def open_identity(
@@ -74,7 +74,7 @@ async def open_identity(
         policy_file=installation.policy / "identity.yaml",
         federation_file=installation.data / "federation.yaml",
     )
-    plan = plan_of(config, secrets)
+    plan = bootstrap_plan(config, secrets)
     await bootstrap(service, plan)
     await add_new_services(service, plan)
     if is_single_node(

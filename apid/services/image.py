@@ -7,7 +7,7 @@ from authd.authentication import authenticator
 from authd.service import Service as Authority
 from core.installation import Config, Installation, api_url
 from core.sql.callbacks import Callbacks
-from imaged.app import PREFIX, Service, create_service, open_library
+from imaged.app import PREFIX, Components, create_service, open_service
 from imaged.metadefs import defaults
 from volume.contract import IMAGES
 
@@ -20,10 +20,10 @@ async def open_images(
     installation: Installation,
     config: Config,
     callbacks: Callbacks,
-) -> Service:
-    """Migrate the tables and build the image service. The caller must run `worker.run_for_ever`."""
+) -> Components:
+    """Migrate the tables and build the image service. The caller must run `worker.run_forever`."""
     address = api_url(config)
-    service = await open_library(
+    service = await open_service(
         identity_service.env,
         identity_service.database,
         remote.volumes_of(IMAGES),

@@ -19,7 +19,7 @@ TYPE = "network"
 
 
 @dataclass(frozen=True)
-class Networks:
+class NetworkParts:
     """The public network API and the internal port API for other services."""
 
     app: App
@@ -28,7 +28,7 @@ class Networks:
 
 async def open_networks(
     identity_service: Authority, installation: Installation, config: Config, callbacks: Callbacks
-) -> Networks:
+) -> NetworkParts:
     """Migrate the tables and build the network service."""
     service = Service(
         identity_service.env,
@@ -40,4 +40,4 @@ async def open_networks(
     await prepare(service)
     address = api_url(config)
     app = create_app(service, authenticator(identity_service, TYPE, PREFIX), address)
-    return Networks(app, PortAPI(service))
+    return NetworkParts(app, PortAPI(service))

@@ -17,20 +17,20 @@ from core.installation import Config, Installation, api_url
 from store.cluster import Cluster
 
 
-class Operators(NamedTuple):
+class OperatorParts(NamedTuple):
     """The operator API and its background loop, which runs until cancelled."""
 
     app: App
     loop: Callable[[], Awaitable[None]]
 
 
-def open_operators(
+def open_operator_api(
     identity_service: Authority,
     installation: Installation,
     config: Config,
     cluster: Cluster,
     others: Sequence[App],
-) -> Operators:
+) -> OperatorParts:
     """Build the operator API.
 
     It queries the applications in `others` about networks and servers.
@@ -40,4 +40,4 @@ def open_operators(
     policy = Policy(RULES, installation.policy / "operate.yaml")
     service = Service(identity_service.env, installation, cluster, policy, apps)
     app = create_app(service, authenticator(identity_service, TYPE, PREFIX), api_url(config))
-    return Operators(app, service.record_capacity)
+    return OperatorParts(app, service.record_capacity)

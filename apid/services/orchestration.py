@@ -8,14 +8,14 @@ from functools import partial
 import msgspec
 import sqlalchemy as sa
 
-from apid.iam.app import for_stack
+from apid.iam.app import run_for_stack
 from apid.iam.rules import RULES as IAM_RULES
 from authd.assignment import grants
 from authd.authentication import authenticator
 from authd.credential.access_keys import get_signer
 from authd.identity import users
 from authd.login.methods import find_user
-from authd.login.scope import Name
+from authd.login.scope import EntityRef
 from authd.resource import domains, projects
 from authd.service import Service as Authority
 from core.api.app import App
@@ -23,7 +23,7 @@ from core.api.client import Client
 from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import ServiceIdentity, on_behalf
-from core.installation import Config, Installation, api_url, near_url, object_url
+from core.installation import Config, Installation, api_url, local_url, object_url
 from core.jobs.worker import Worker
 from core.sql import rows
 from core.sql.database import Connection
@@ -44,7 +44,7 @@ TYPE, QUERY_TYPE = "orchestration", "cloudformation"
 
 
 @dataclass(frozen=True)
-class Stacks:
+class OrchestrationParts:
     """The orchestration and CloudFormation APIs, the service and its worker."""
 
     app: App
@@ -62,7 +62,7 @@ async def roles_of(db: Connection, project_id: str, user_id: str) -> frozenset[s
     The result is empty, `member`, or `member` and `admin`. An administrator of any other scope
     counts as a member.
     """
-    if await find_user(db, Name(id=user_id)) is None:
+    if await find_user(db, EntityRef(id=user_id)) is None:
         return NONE
     role_names = await _roles(db, user_id, "project", project_id)
     if "admin" in role_names:
@@ -70,7 +70,7 @@ async def roles_of(db: Connection, project_id: str, user_id: str) -> frozenset[s
     if "member" in role_names:
         return MEMBER
     table = grants.TABLE
-    scopes = sa.select(table.c.target, table.c.target_id).where(grants.is_actor(user_id))
+    scopes = sa.select(table.c.target, table.c.target_id).where(grants.applies_to_user(user_id))
     for row in await rows.fetch_all(db, scopes.distinct()):
         if "admin" in await _roles(db, user_id, row["target"], row["target_id"]):
             return MEMBER
@@ -86,10 +86,10 @@ async def _roles(db: Connection, user_id: str, target: str, target_id: str) -> s
         domain = await rows.by_id(db, domains.TABLE, project["domain_id"] or project["id"])
         if domain is None or not domain["enabled"]:
             return set()
-    return {role["name"] for role in await grants.effective(db, user_id, target, target_id)}
+    return {role["name"] for role in await grants.effective_roles(db, user_id, target, target_id)}
 
 
-async def token_of(
+async def issue_stack_token(
     identity_service: Authority, tokens: ServiceIdentity, project_id: str, user_id: str
 ) -> str:
     """Return the token that a stack uses to access the object store as its owner.
@@ -111,20 +111,22 @@ async def token_of(
             project_name=project["name"],
             project_domain_id=project["domain_id"] or project["id"],
         )
-    return tokens.sealed(identity)
+    return tokens.issue(identity)
 
 
-async def open_stacks(
+async def open_orchestration(
     identity_service: Authority, installation: Installation, config: Config, apps: InProcessClient
-) -> Stacks:
+) -> OrchestrationParts:
     """Migrate the tables and build the orchestration service.
 
-    The caller must run `worker.run_for_ever`.
+    The caller must run `worker.run_forever`.
     """
     policy = Policy(RULES, installation.policy / "orchestration.yaml")
     tokens = ServiceIdentity(identity_service.env, identity_service.keyring)
-    object_client = Client(near_url(config, config.object_port))
-    containers = Containers(object_client, partial(token_of, identity_service, tokens), object_url(config))
+    object_client = Client(local_url(config, config.object_port))
+    containers = Containers(
+        object_client, partial(issue_stack_token, identity_service, tokens), object_url(config)
+    )
     service = Service(
         identity_service.env,
         identity_service.database,
@@ -132,13 +134,17 @@ async def open_stacks(
         apps,
         roles_of,
         containers,
-        partial(for_stack, identity_service, Policy(IAM_RULES, installation.policy / "iam.yaml")),
+        partial(
+            run_for_stack, identity_service, Policy(IAM_RULES, installation.policy / "iam.yaml")
+        ),
         node=config.node,
         region=config.region,
     )
     await prepare(service)
     app = make_app(service, authenticator(identity_service, TYPE, PREFIX), api_url(config))
     by_token = authenticator(identity_service, QUERY_TYPE, QUERY_PREFIX)
-    signed = signature_authenticator(identity_service.env, by_token, partial(get_signer, identity_service))
+    signed = signature_authenticator(
+        identity_service.env, by_token, partial(get_signer, identity_service)
+    )
     query_app = make_query_app(service, signed, api_url(config))
-    return Stacks(app, query_app, service, create_worker(service))
+    return OrchestrationParts(app, query_app, service, create_worker(service))

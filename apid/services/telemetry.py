@@ -33,7 +33,7 @@ SAMPLE_TYPE = "metering"
 
 
 @dataclass(frozen=True)
-class Meters:
+class TelemetryParts:
     """The telemetry APIs, service and background loops, which run until cancelled."""
 
     apps: Sequence[App]
@@ -41,13 +41,13 @@ class Meters:
     loops: Sequence[Callable[[], Awaitable[None]]]
 
 
-async def open_meters(
+async def open_telemetry(
     identity_service: Authority,
     remote: Remote,
     installation: Installation,
     config: Config,
     apps: InProcessClient,
-) -> Meters:
+) -> TelemetryParts:
     """Migrate the tables and build the telemetry service.
 
     The caller must run the returned `loops`.
@@ -62,7 +62,7 @@ async def open_meters(
         apps,
         roles_of,
         node=config.node,
-        choices=installation.policy,
+        policy_dir=installation.policy,
         account_of=remote.account_of,
     )
     await metrics.prepare(service)
@@ -72,18 +72,18 @@ async def open_meters(
     by_token = partial(authenticator, identity_service)
     basic_auth = basic_authenticator(identity_service, by_token(SERIES_TYPE, prometheus.PREFIX))
     address = api_url(config)
-    return Meters(
+    return TelemetryParts(
         (
             metrics.create_app(service, by_token(METRIC_TYPE, metrics.PREFIX), address),
             alarms.create_app(service, by_token(ALARM_TYPE, alarms.PREFIX), address),
-            prometheus.make_app(service, basic_auth, address),
-            samples.make_app(service, by_token(SAMPLE_TYPE, samples.PREFIX), address),
+            prometheus.create_app(service, basic_auth, address),
+            samples.create_app(service, by_token(SAMPLE_TYPE, samples.PREFIX), address),
         ),
         service,
         (
             Pollsters(service).run_forever,
             recorder.run_forever,
             Evaluator(service).run_forever,
-            events.create_worker(service).run_for_ever,
+            events.create_worker(service).run_forever,
         ),
     )

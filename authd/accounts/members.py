@@ -26,7 +26,7 @@ TABLE = member
 USER, GROUP, ROLE = "user", "group", "role"
 PER_ACCOUNT_MAX = {USER: 5000, GROUP: 300, ROLE: 1000}
 GROUPS_PER_USER_MAX = 10
-SETTLED_US = 2_000_000  # Time for any lookup that began before a change to finish.
+LOOKUP_GRACE_US = 2_000_000  # Time for any lookup that began before a change to finish.
 
 
 def no_such_entity(kind: str, name: str) -> Refused:
@@ -58,7 +58,9 @@ async def create(db: Connection, service: Service, row: Row) -> Row:
         Refused: EntityAlreadyExists or LimitExceeded.
     """
     kind, name, project_id = row["kind"], row["name"], row["project_id"]
-    duplicates = await rows.filter_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
+    duplicates = await rows.filter_by(
+        db, TABLE, project_id=project_id, kind=kind, lookup=name.lower()
+    )
     if duplicates:
         raise Refused(
             "EntityAlreadyExists", f"{kind.capitalize()} with name {name} already exists."
@@ -99,7 +101,9 @@ async def _create_identity(db: Connection, row: Row, now_us: int) -> None:
         "enabled": True,
         "default_project_id": None,
         "options": {},
-        "extra": {"description": f"{row['name']}, a user of IAM in the project {project_row['name']}"},
+        "extra": {
+            "description": f"{row['name']}, a user of IAM in the project {project_row['name']}"
+        },
         "created_us": now_us,
         "active_us": now_us,
         "failed_count": 0,
@@ -158,10 +162,10 @@ async def invalidate_permissions(db: Connection, project_id: str, now_us: int) -
     """
     conditions = (revocation.c.kind == ACCOUNT, revocation.c.key == project_id)
     await rows.delete(db, revocation, *conditions)
-    await revocations.add(db, ACCOUNT, project_id, now_us + SETTLED_US)
+    await revocations.add(db, ACCOUNT, project_id, now_us + LOOKUP_GRACE_US)
 
 
-async def delete_of_project(db: Connection, project_id: str, now_us: int) -> None:
+async def delete_for_project(db: Connection, project_id: str, now_us: int) -> None:
     """Delete the IAM users of a project that is being deleted.
 
     The rest of the account is deleted with the project.
@@ -184,7 +188,7 @@ async def add_to_group(db: Connection, service: Service, group: Row, user: Row) 
     Raises:
         Refused: The user is in too many groups (LimitExceeded).
     """
-    if await rows.count(db, membership, *_pair(group, user)):
+    if await rows.count(db, membership, *_membership_conditions(group, user)):
         return
     if await rows.count(db, membership, membership.c.user_id == user["id"]) >= GROUPS_PER_USER_MAX:
         message = f"Cannot exceed quota for GroupsPerUser: {GROUPS_PER_USER_MAX}"
@@ -199,11 +203,13 @@ async def remove_from_group(db: Connection, service: Service, group: Row, user: 
     Raises:
         Refused: The user is not in the group (NoSuchEntity).
     """
-    if not await rows.delete(db, membership, *_pair(group, user)):
+    if not await rows.delete(db, membership, *_membership_conditions(group, user)):
         message = f"The user with name {user['name']} is not in the group {group['name']}."
         raise Refused("NoSuchEntity", message)
     await invalidate_permissions(db, user["project_id"], service.now_us())
 
 
-def _pair(group: Row, user: Row) -> tuple[sa.ColumnElement[bool], sa.ColumnElement[bool]]:
+def _membership_conditions(
+    group: Row, user: Row
+) -> tuple[sa.ColumnElement[bool], sa.ColumnElement[bool]]:
     return membership.c.group_id == group["id"], membership.c.user_id == user["id"]

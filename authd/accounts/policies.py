@@ -28,16 +28,16 @@ VERSIONS_MAX = 5
 ATTACHED_MAX = 10
 # AWS quotas, in characters excluding white space.
 INLINE_CHARS_MAX = {members.USER: 2048, members.GROUP: 5120, members.ROLE: 10_240}
-_ALL = '"Resource":"*"}]}'
+_ALL_RESOURCES_SUFFIX = '"Resource":"*"}]}'
 
 # The AWS managed policies that concern buckets.
 BUILT_IN = {
     "AdministratorAccess": '{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"*",'
-    + _ALL,
+    + _ALL_RESOURCES_SUFFIX,
     "AmazonS3FullAccess": '{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"s3:*",'
-    + _ALL,
+    + _ALL_RESOURCES_SUFFIX,
     "AmazonS3ReadOnlyAccess": '{"Version":"2012-10-17","Statement":[{"Effect":"Allow",'
-    '"Action":["s3:Get*","s3:List*"],' + _ALL,
+    '"Action":["s3:Get*","s3:List*"],' + _ALL_RESOURCES_SUFFIX,
 }
 
 
@@ -92,7 +92,7 @@ async def delete(db: Connection, row: Row) -> None:
     """
     if await attached_count(db, row["id"]):
         raise Refused("DeleteConflict", "Cannot delete a policy attached to entities.")
-    if len(await versions(db, row)) > 1:
+    if len(await list_versions(db, row)) > 1:
         message = (
             "This policy has more than one version. Before you delete a policy, you must "
             "delete the policy's versions."
@@ -101,7 +101,7 @@ async def delete(db: Connection, row: Row) -> None:
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
-async def versions(db: Connection, row: Row) -> list[Row]:
+async def list_versions(db: Connection, row: Row) -> list[Row]:
     """Return all versions of a policy, newest first."""
     query = sa.select(VERSIONS).where(VERSIONS.c.policy_id == row["id"])
     return await rows.fetch_all(db, query.order_by(VERSIONS.c.number.desc()))
@@ -111,7 +111,7 @@ async def add_version(
     db: Connection, service: Service, row: Row, document: str, *, is_default: bool
 ) -> Row:
     """Add a policy version, or raise Refused (LimitExceeded) if there are too many."""
-    if len(await versions(db, row)) >= VERSIONS_MAX:
+    if len(await list_versions(db, row)) >= VERSIONS_MAX:
         message = (
             f"A managed policy can have up to {VERSIONS_MAX} versions. Before you create a "
             "new version, you must delete an existing version."
@@ -166,7 +166,9 @@ async def attach(db: Connection, service: Service, entity: Row, policy_id: str) 
     if await rows.count(db, attachment, *conditions):
         return
     if await rows.count(db, attachment, attachment.c.member_id == entity["id"]) >= ATTACHED_MAX:
-        message = f"Cannot exceed quota for PoliciesPer{entity['kind'].capitalize()}: {ATTACHED_MAX}"
+        message = (
+            f"Cannot exceed quota for PoliciesPer{entity['kind'].capitalize()}: {ATTACHED_MAX}"
+        )
         raise Refused("LimitExceeded", message)
     await rows.insert(db, attachment, {"member_id": entity["id"], "policy_id": policy_id})
     await members.invalidate_permissions(db, entity["project_id"], service.now_us())
@@ -196,7 +198,7 @@ async def attachment_counts(db: Connection, project_id: str) -> dict[str, int]:
     return {row["policy_id"]: row["count"] for row in await rows.fetch_all(db, query)}
 
 
-async def attached(db: Connection, entity: Row) -> list[Row]:
+async def list_attached(db: Connection, entity: Row) -> list[Row]:
     """Return an entity's attached policies, sorted by name.
 
     A built-in policy has only `id` and `name`.
@@ -208,7 +210,7 @@ async def attached(db: Connection, entity: Row) -> list[Row]:
     return sorted(policy_rows, key=lambda row: str(row["name"]))
 
 
-async def attached_entities(db: Connection, project_id: str, policy_id: str) -> list[Row]:
+async def list_attached_entities(db: Connection, project_id: str, policy_id: str) -> list[Row]:
     """Return the account's entities that a policy is attached to."""
     ids = sa.select(attachment.c.member_id).where(attachment.c.policy_id == policy_id)
     query = sa.select(member).where(member.c.project_id == project_id, member.c.id.in_(ids))
@@ -218,7 +220,7 @@ async def attached_entities(db: Connection, project_id: str, policy_id: str) -> 
 # -- inline policies ------------------------------------------------------------------------------
 
 
-async def inline(db: Connection, entity: Row) -> list[Row]:
+async def list_inline(db: Connection, entity: Row) -> list[Row]:
     """Return an entity's inline policies, sorted by name."""
     query = sa.select(inline_policy).where(inline_policy.c.member_id == entity["id"])
     return await rows.fetch_all(db, query.order_by(inline_policy.c.name))
@@ -232,7 +234,7 @@ async def put_inline(
     Raises:
         Refused: The entity's inline policies would be too large (LimitExceeded).
     """
-    others = [row for row in await inline(db, entity) if row["name"] != name]
+    others = [row for row in await list_inline(db, entity) if row["name"] != name]
     size = sum(
         len("".join(source.split())) for source in [document, *(r["document"] for r in others)]
     )
@@ -249,7 +251,7 @@ async def put_inline(
 
 async def get_inline(db: Connection, entity: Row, name: str) -> Row:
     """Return an inline policy by name, or raise Refused (NoSuchEntity)."""
-    for row in await inline(db, entity):
+    for row in await list_inline(db, entity):
         if row["name"] == name:
             return row
     message = f"The {entity['kind']} policy with name {name} cannot be found."
@@ -267,11 +269,13 @@ async def delete_inline(db: Connection, service: Service, entity: Row, name: str
 # -- effective policies ---------------------------------------------------------------------------
 
 
-async def documents(db: Connection, entity: Row) -> tuple[str, ...]:
+async def get_documents(db: Connection, entity: Row) -> tuple[str, ...]:
     """Return all policy documents of a user or role, including those of its groups."""
     groups = sa.select(membership.c.group_id).where(membership.c.user_id == entity["id"])
     member_ids = [entity["id"], *(row["group_id"] for row in await rows.fetch_all(db, groups))]
-    inline_query = sa.select(inline_policy.c.document).where(inline_policy.c.member_id.in_(member_ids))
+    inline_query = sa.select(inline_policy.c.document).where(
+        inline_policy.c.member_id.in_(member_ids)
+    )
     texts = [row["document"] for row in await rows.fetch_all(db, inline_query)]
     ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id.in_(member_ids))
     names = {row["policy_id"] for row in await rows.fetch_all(db, ids)}

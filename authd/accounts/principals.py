@@ -36,13 +36,14 @@ async def resolve_ids(
         for row in await rows.filter_in(db, account, "number", account_refs)
     }
     project_ids = {
-        account_ref: project_ids_by_number.get(account_ref, account_ref) for account_ref in account_refs
+        account_ref: project_ids_by_number.get(account_ref, account_ref)
+        for account_ref in account_refs
     }
     projects_by_id = {
         row["id"]: row for row in await rows.filter_in(db, project, "id", project_ids.values())
     }
-    user_ids = await _identity_users(db, principals, projects_by_id)
-    iam_entities = await _members(db, principals, projects_by_id)
+    user_ids = await _identity_user_ids(db, principals, projects_by_id)
+    iam_entities = await _iam_entity_ids(db, principals, projects_by_id)
     resolved: dict[str, tuple[str, ...]] = {}
     for principal in principals:
         project_row = projects_by_id.get(project_ids[principal.account])
@@ -61,20 +62,22 @@ async def resolve_ids(
     return {text: ids for text, ids in resolved.items() if ids}
 
 
-async def _identity_users(
+async def _identity_user_ids(
     db: Connection, principals: Collection[PrincipalName], projects_by_id: dict[str, Row]
 ) -> Ids:
     """Return identity users by ID, and by name in the domains of these projects."""
     table, kind = users.TABLE, members.USER
     names = {principal.name for principal in principals if principal.kind == kind}
-    domains = {project_row["domain_id"] or project_row["id"] for project_row in projects_by_id.values()}
+    domains = {
+        project_row["domain_id"] or project_row["id"] for project_row in projects_by_id.values()
+    }
     by_name = sa.and_(table.c.name.in_(names), table.c.domain_id.in_(domains))
     user_rows = await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(names) | by_name))
     by_id = {("", kind, row["id"]): row["id"] for row in user_rows}
     return by_id | {(row["domain_id"], kind, row["name"]): row["id"] for row in user_rows}
 
 
-async def _members(
+async def _iam_entity_ids(
     db: Connection, principals: Collection[PrincipalName], projects_by_id: dict[str, Row]
 ) -> Ids:
     """Return the IDs of the matching IAM entities in these projects."""

@@ -19,7 +19,7 @@ from authd.service import Service
 from core.errors import Corrupt
 
 TOKEN_CHARS_MAX = 8192
-ACCESS = "ASIA"  # The prefix of temporary access keys.
+ACCESS_KEY_PREFIX = "ASIA"  # The prefix of temporary access keys.
 SECOND_US = 1_000_000
 
 
@@ -59,25 +59,25 @@ def issue_session(
     """Create a session that lasts `seconds`, but not beyond a nonzero `ends_us`."""
     end_us = service.now_us() + seconds * SECOND_US
     random = service.env.random_bytes
-    access = ACCESS + base64.b32encode(random(10)).decode()
+    access = ACCESS_KEY_PREFIX + base64.b32encode(random(10)).decode()
     secret = base64.b64encode(random(30)).decode()
     session = Session(secret, parent, min(end_us, ends_us or end_us), role_id, name, policy)
     blob = msgspec.json.encode(session).decode()
-    ciphertext = service.vault.encrypt(_name(access), blob)
+    ciphertext = service.vault.encrypt(_vault_name(access), blob)
     return IssuedSession(access, base64.b64encode(ciphertext).decode(), session)
 
 
 def decrypt_session(vault: Vault, access: str, token: str) -> Session | None:
     """Decrypt a session token, or return None if it is invalid for the access key."""
-    if len(token) > TOKEN_CHARS_MAX or not access.startswith(ACCESS):
+    if len(token) > TOKEN_CHARS_MAX or not access.startswith(ACCESS_KEY_PREFIX):
         return None
     try:
         ciphertext = base64.b64decode(token, validate=True)
-        return msgspec.json.decode(vault.decrypt(_name(access), ciphertext), type=Session)
+        return msgspec.json.decode(vault.decrypt(_vault_name(access), ciphertext), type=Session)
     except (Corrupt, binascii.Error, ValueError):
         return None
 
 
-def _name(access: str) -> str:
+def _vault_name(access: str) -> str:
     """Return the name that the token is bound to, which no credential ID can equal."""
     return f"session {access}"

@@ -31,16 +31,16 @@ from core.api.schema import (
     nullable,
     text,
 )
-from core.auth.random_secret import secret_word
+from core.auth.random_secret import random_secret
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 SECRET_BYTES = 64
 RULES_MAX = 1000
-PARTS = set(application_credentials.RULE_PARTS)
+RULE_FIELDS = set(application_credentials.RULE_FIELDS)
 METHODS = ("DELETE", "GET", "HEAD", "PATCH", "POST", "PUT")
-ROLE = ObjectSchema({"id": ID, "name": NAME}, more=False, least=1)
+ROLE = ObjectSchema({"id": ID, "name": NAME}, more=False, min_properties=1)
 RULE_ATTRIBUTES: Attributes = {
     "id": ID,
     "path": text(0, 225, pattern=r"/[\s\S]*"),
@@ -49,14 +49,14 @@ RULE_ATTRIBUTES: Attributes = {
 }
 
 
-def _rule(value: Any, where: str) -> None:
+def _validate_rule(value: Any, where: str) -> None:
     """Validate an access rule: either the ID of an existing rule or a complete rule."""
     ObjectSchema(RULE_ATTRIBUTES, more=False)(value, where)
     if "id" not in value:
         ObjectSchema(RULE_ATTRIBUTES, ["path", "method", "service"])(value, where)
 
 
-RULE: Check = _rule
+RULE: Check = _validate_rule
 ATTRIBUTES: Attributes = {
     "id": ID,
     "name": NAME,
@@ -79,10 +79,10 @@ CREATE = ObjectSchema(
 def render_rule(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render an access rule for a response."""
     self_url = call.url("v3", "users", row["user_id"], "access_rules", row["id"])
-    return {**_plain_rule(row), "links": {"self": self_url}}
+    return {**_rule_fields(row), "links": {"self": self_url}}
 
 
-def _plain_rule(row: Row) -> dict[str, Any]:
+def _rule_fields(row: Row) -> dict[str, Any]:
     return {name: row[name] for name in ("id", "service", "path", "method")}
 
 
@@ -143,7 +143,7 @@ class ApplicationCredentials:
         }
         if row["limited"]:
             rule_rows = await application_credentials.get_rules(db, row["id"])
-            body["access_rules"] = [_plain_rule(rule) for rule in rule_rows]
+            body["access_rules"] = [_rule_fields(rule) for rule in rule_rows]
         return body
 
     async def _check_delegation(self, db: Connection, call: ApiRequest, *, change: bool) -> None:
@@ -153,7 +153,9 @@ class ApplicationCredentials:
         """
         caller_credential_id = call.identity.application_credential_id
         if caller_credential_id and change:
-            change = not (await application_credentials.get(db, caller_credential_id))["unrestricted"]
+            change = not (await application_credentials.get(db, caller_credential_id))[
+                "unrestricted"
+            ]
         reject_for_application_credentials(call.identity, change=change)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -190,7 +192,7 @@ class ApplicationCredentials:
                 "An application credential must be for the project that the token is scoped to."
             )
         now_us = self._service.now_us()
-        secret = attributes.get("secret") or secret_word(
+        secret = attributes.get("secret") or random_secret(
             self._service.env.random_bytes, SECRET_BYTES
         )
         row: Row = {
@@ -208,14 +210,18 @@ class ApplicationCredentials:
             "expires_us": parse_expiry(attributes.get("expires_at"), now_us),
         }
         rules = [
-            {**rule, "id": self._service.new_id()} if rule.keys() >= PARTS else rule
+            {**rule, "id": self._service.new_id()} if rule.keys() >= RULE_FIELDS else rule
             for rule in attributes.get("access_rules", [])
         ]
         async with self._database.write() as db:
             await self._check_delegation(db, call, change=True)
             role_ids = await self._role_ids(db, call, attributes.get("roles", []))
             caller_credential_id = identity.application_credential_id
-            parent = await application_credentials.get(db, caller_credential_id) if caller_credential_id else None
+            parent = (
+                await application_credentials.get(db, caller_credential_id)
+                if caller_credential_id
+                else None
+            )
             await application_credentials.create(db, row, role_ids, rules, parent)
             body = await self._render(db, call, row)
         return {"application_credential": {**body, "secret": secret}}
@@ -229,7 +235,7 @@ class ApplicationCredentials:
             Fault: A role is unknown (400 or 404), or the caller does not have it (400).
         """
         identity = call.identity
-        caller_roles = await grants.effective(
+        caller_roles = await grants.effective_roles(
             db,
             identity.user_id,
             "project",
@@ -243,7 +249,7 @@ class ApplicationCredentials:
             return sorted(allowed)
         requested_ids: set[str] = set()
         for role_ref in requested_roles:
-            requested_ids |= await roles.closure(db, (await get_role(db, role_ref))["id"])
+            requested_ids |= await roles.implied_closure(db, (await get_role(db, role_ref))["id"])
         if not requested_ids <= allowed:
             raise bad_request("Cannot create an application credential with unassigned role.")
         return sorted(requested_ids)
@@ -325,7 +331,7 @@ class AccessRules:
             rule_rows = await rows.filter_by(
                 db, application_credentials.RULES, user_id=user_id, **filters
             )
-            rule_rows.sort(key=application_credentials.IN_ORDER)
+            rule_rows.sort(key=application_credentials.RULE_SORT_KEY)
         return collection(call, "access_rules", rule_rows, render_rule, "service", "path", "method")
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:

@@ -44,7 +44,7 @@ class RoleAssignments:
         """List assignments by filter. A domain-scoped caller sees only those in that domain."""
         query = call.query
         async with self._database.read() as db:
-            await self._allow(db, call)
+            await self._authorize(db, call)
             check_filters(query)
             subtree = None
             if query.flag("include_subtree"):
@@ -52,13 +52,13 @@ class RoleAssignments:
                 subtree = [root["id"], *(row["id"] for row in await projects.subtree(db, root))]
             matches = await find_grants(db, query, subtree)
             if query.flag("effective"):
-                matches = assignments.effective(matches, await load_graph(db, matches))
+                matches = assignments.expand_grants(matches, await load_graph(db, matches))
             matches = [
                 assignment for assignment in matches if matches_filters(assignment, query, subtree)
             ]
             if call.identity.domain_id:
                 matches = await filter_by_domain(db, matches, call.identity.domain_id)
-            names = await Names.of(db, matches) if query.flag("include_names") else None
+            names = await EntityNames.of(db, matches) if query.flag("include_names") else None
         self_url = call.url("v3", "role_assignments")
         if call.request.query:
             self_url += f"?{call.request.query}"
@@ -67,7 +67,7 @@ class RoleAssignments:
             "links": {"self": self_url, "next": None, "previous": None},
         }
 
-    async def _allow(self, db: Connection, call: ApiRequest) -> None:
+    async def _authorize(self, db: Connection, call: ApiRequest) -> None:
         if not call.query.flag("include_subtree"):
             call.allow(domain_id=call.identity.domain_id or None)
             return
@@ -105,7 +105,7 @@ async def find_grants(
     is_effective = query.flag("effective")
     user_id, group_id = query.get("user.id"), query.get("group.id")
     if user_id:
-        conditions.append(grants.is_actor(user_id))
+        conditions.append(grants.applies_to_user(user_id))
     if group_id:
         conditions += [TABLE.c.actor == "group", TABLE.c.actor_id == group_id]
     if query.get("scope.system"):
@@ -149,7 +149,10 @@ async def load_graph(db: Connection, candidates: Sequence[Assignment]) -> Assign
         implied.setdefault(row["prior_role_id"], []).append(row["implied_role_id"])
     domain_roles = sa.select(roles.TABLE.c.id).where(roles.TABLE.c.domain_id != "")
     return AssignmentGraph(
-        members, descendant_ids, implied, frozenset(row["id"] for row in await rows.fetch_all(db, domain_roles))
+        members,
+        descendant_ids,
+        implied,
+        frozenset(row["id"] for row in await rows.fetch_all(db, domain_roles)),
     )
 
 
@@ -208,14 +211,14 @@ async def _by_ids(db: Connection, table: sa.Table, ids: set[str]) -> list[Row]:
     return results
 
 
-class Names:
+class EntityNames:
     """The names of all entities in a list of assignments, each fetched once."""
 
     def __init__(self) -> None:
         self._rows: dict[tuple[str, str], Row] = {}
 
     @classmethod
-    async def of(cls, db: Connection, matches: Sequence[Assignment]) -> Names:
+    async def of(cls, db: Connection, matches: Sequence[Assignment]) -> EntityNames:
         """Fetch the entities that the assignments refer to, and their domains."""
         names = cls()
         tables = {
@@ -253,7 +256,7 @@ class Names:
         return body
 
 
-def render(call: ApiRequest, assignment: Assignment, names: Names | None) -> dict[str, Any]:
+def render(call: ApiRequest, assignment: Assignment, names: EntityNames | None) -> dict[str, Any]:
     """Render an assignment, with a link to the grant that it derives from."""
 
     def ref(kind: str, name: str) -> dict[str, Any]:
@@ -264,7 +267,7 @@ def render(call: ApiRequest, assignment: Assignment, names: Names | None) -> dic
         scope = {assignment.target: ref(assignment.target, assignment.target_id)}
     if assignment.inherited or assignment.via_target:
         scope["OS-INHERIT:inherited_to"] = "projects"
-    links = {"assignment": call.url("v3", *link_of(assignment))}
+    links = {"assignment": call.url("v3", *grant_path_segments(assignment))}
     if assignment.via_group:
         links["membership"] = call.url(
             "v3", "groups", assignment.via_group, "users", assignment.actor_id
@@ -281,7 +284,7 @@ def render(call: ApiRequest, assignment: Assignment, names: Names | None) -> dic
     }
 
 
-def link_of(assignment: Assignment) -> Sequence[str]:
+def grant_path_segments(assignment: Assignment) -> Sequence[str]:
     """Return the URL path segments of the grant behind an assignment."""
     kind, target_id = assignment.via_target or (assignment.target, assignment.target_id)
     target_segments = ["system"] if kind == "system" else [f"{kind}s", target_id]

@@ -12,11 +12,11 @@ from authd.assignment import grants
 from authd.assignment.available_scopes import list_available
 from authd.catalog import render as catalog_render
 from authd.credential.delegation import reject_other_tokens
-from authd.credential.trustees import with_trust
+from authd.credential.trustees import consume_trust
 from authd.login import mfa_rules
 from authd.login.auth_result import AuthResult, combine
-from authd.login.methods import METHODS, Attempt, result_for_identity
-from authd.login.scope import Scope, scope_of
+from authd.login.methods import METHODS, LoginAttempt, result_for_identity
+from authd.login.scope import Scope, parse_scope
 from authd.service import Service
 from authd.times import format_time
 from authd.token import revocations, tokens
@@ -29,7 +29,13 @@ from core.api.schema import ObjectSchema, any_value, array, text
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.revocation import AUDIT
-from core.auth.token import NONCE_BYTES, RECEIPT_PREFIX, audit_text, seal, unseal
+from core.auth.token import (
+    NONCE_BYTES,
+    RECEIPT_PREFIX,
+    audit_text,
+    decrypt_identity,
+    encrypt_identity,
+)
 from core.errors import Refused
 
 RECEIPT_LIFETIME_US = 300_000_000
@@ -55,7 +61,7 @@ class Auth:
         self._service = service
         self._database = service.database
         self._verifier = Authenticator(service.env, service.keyring, service.revoked)
-        self._views = TokenBodyCache(service)
+        self._body_cache = TokenBodyCache(service)
 
     def routes(self) -> list[Route]:
         return [
@@ -72,12 +78,14 @@ class Auth:
     async def login(self, call: ApiRequest) -> ApiResponse:
         """Authenticate the caller and issue a token for the requested scope."""
         auth = call.part("auth")
-        scope = scope_of(auth.get("scope"))
+        scope = parse_scope(auth.get("scope"))
         auth_result = await self._authenticate(call, auth["identity"])
-        if not mfa_rules.satisfied(auth_result.user["options"], auth_result.methods):
-            return self._receipt(auth_result)
+        if not mfa_rules.is_satisfied(auth_result.user["options"], auth_result.methods):
+            return self._receipt_response(auth_result)
         if scope.kind == "trust":
-            auth_result = await with_trust(self._service, auth_result, scope.name.id or scope.name.name)
+            auth_result = await consume_trust(
+                self._service, auth_result, scope.name.id or scope.name.name
+            )
         return await issue_token_response(self._service, call, auth_result, scope)
 
     async def _authenticate(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
@@ -96,7 +104,9 @@ class Auth:
             payload = identity.get(name)
             if not isinstance(payload, dict):
                 raise bad_request(f"Expecting to find {name} in identity.")
-            result = await method(self._service, payload, Attempt(call.request.peer, auth_result))
+            result = await method(
+                self._service, payload, LoginAttempt(call.request.peer, auth_result)
+            )
             auth_result = result if auth_result is None else combine(auth_result, result)
         assert auth_result is not None
         return auth_result
@@ -113,7 +123,7 @@ class Auth:
         if presented is None:
             return None
         try:
-            receipt = unseal(self._service.keyring.keys, presented, RECEIPT_PREFIX)
+            receipt = decrypt_identity(self._service.keyring.keys, presented, RECEIPT_PREFIX)
         except Refused:
             raise unauthorized("The auth receipt is invalid or expired.") from None
         now_us = self._service.now_us()
@@ -122,7 +132,7 @@ class Auth:
         earlier = await result_for_identity(self._service, receipt)
         return earlier._replace(methods=receipt.methods, expires_us=None)
 
-    def _receipt(self, auth_result: AuthResult) -> ApiResponse:
+    def _receipt_response(self, auth_result: AuthResult) -> ApiResponse:
         """Return a 401 response with a receipt for the methods that succeeded.
 
         No receipt is issued after authentication with a token or an application credential. Those
@@ -153,9 +163,13 @@ class Auth:
                 "issued_at": format_time(identity.issued_us),
                 "expires_at": format_time(identity.expires_us),
             },
-            "required_auth_methods": mfa_rules.missing(mfa_rules.rules_of(auth_result.user["options"])),
+            "required_auth_methods": mfa_rules.format_rules(
+                mfa_rules.rules_of(auth_result.user["options"])
+            ),
         }
-        return ApiResponse(body, 401, ((RECEIPT, seal(key, nonce, identity, RECEIPT_PREFIX)),))
+        return ApiResponse(
+            body, 401, ((RECEIPT, encrypt_identity(key, nonce, identity, RECEIPT_PREFIX)),)
+        )
 
     # -- validation and revocation -----------------------------------------------------------------
 
@@ -166,7 +180,7 @@ class Auth:
             Fault: The header is missing (400) or the token is invalid (404).
         """
         # The holder of a token may learn that it is no longer valid.
-        call.absence_is_open = True
+        call.not_found_is_public = True
         presented = call.request.header("x-subject-token")
         if presented is None:
             raise bad_request("The X-Subject-Token header is missing.")
@@ -182,13 +196,13 @@ class Auth:
         call.allow(token={"user_id": subject.user_id})
         token = call.request.header("x-subject-token") or ""
         with_catalog = not call.query.flag("nocatalog")
-        body = self._views.get((token, with_catalog))
+        body = self._body_cache.get((token, with_catalog))
         if body is None:
-            generation = self._views.generation
+            generation = self._body_cache.generation
             async with self._database.read() as db:
                 rendered = await tokens.render(db, subject, with_catalog=with_catalog)
             body = msgspec.json.encode(rendered)
-            self._views.store((token, with_catalog), body, generation)
+            self._body_cache.store((token, with_catalog), body, generation)
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def revoke(self, call: ApiRequest) -> None:
@@ -213,7 +227,7 @@ class Auth:
         """List the enabled projects on which the caller has a role."""
         async with self._database.read() as db:
             project_rows = await list_available(
-                db, call.identity.user_id, "project", groups_of(call.identity)
+                db, call.identity.user_id, "project", federated_group_ids(call.identity)
             )
         enabled = [row for row in project_rows if row["enabled"]]
         return collection(call, "projects", enabled, projects_api.render)
@@ -222,7 +236,7 @@ class Auth:
         """List the enabled domains on which the caller has a role."""
         async with self._database.read() as db:
             domain_rows = await list_available(
-                db, call.identity.user_id, "domain", groups_of(call.identity)
+                db, call.identity.user_id, "domain", federated_group_ids(call.identity)
             )
         enabled = [row for row in domain_rows if row["enabled"]]
         return collection(call, "domains", enabled, domains_api.render)
@@ -230,12 +244,14 @@ class Auth:
     async def system(self, call: ApiRequest) -> dict[str, Any]:
         """Report whether the caller has a system role."""
         async with self._database.read() as db:
-            system_roles = await grants.effective(db, call.identity.user_id, "system", "system")
+            system_roles = await grants.effective_roles(
+                db, call.identity.user_id, "system", "system"
+            )
         system = [{"all": True}] if system_roles else []
         return {"system": system, "links": {"self": call.url("v3", "auth", "system")}}
 
 
-def groups_of(identity: Identity) -> tuple[str, ...]:
+def federated_group_ids(identity: Identity) -> tuple[str, ...]:
     """Return the federated group IDs in the caller's token."""
     return identity.federation[2] if identity.federation else ()
 

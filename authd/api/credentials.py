@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from authd.credential import credentials
-from authd.credential.delegation import reject_any
+from authd.credential.delegation import reject_delegated
 from authd.identity import users
 from authd.resource import projects
 from authd.service import Service
@@ -16,7 +16,7 @@ from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Route
 from core.api.schema import ID, Attributes, ObjectSchema, nullable, text
-from core.cooperative_yield import in_turns
+from core.cooperative_yield import iterate_cooperatively
 from core.sql import rows
 from core.sql.rows import Row
 
@@ -31,7 +31,9 @@ CREATE = ObjectSchema(
     ["credential"],
     more=False,
 )
-UPDATE = ObjectSchema({"credential": ObjectSchema(ATTRIBUTES, least=1)}, ["credential"], more=False)
+UPDATE = ObjectSchema(
+    {"credential": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["credential"], more=False
+)
 EC2_CREATE = ObjectSchema({"tenant_id": ID}, ["tenant_id"])
 COLUMNS = frozenset(ATTRIBUTES)
 UNSETTABLE = frozenset({"id", "links"})
@@ -40,7 +42,7 @@ POLICY_BATCH_SIZE = 50  # Policy checks to run before yielding to other tasks.
 DECRYPT_BATCH_SIZE = 100
 
 
-def may_use(call: ApiRequest, row: Row) -> bool:
+def may_read_secret(call: ApiRequest, row: Row) -> bool:
     """Return True if the caller may read a credential's secret.
 
     System readers may not, because the secret would let them sign as another user.
@@ -56,20 +58,20 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
         "user_id": row["user_id"],
         "project_id": row["project_id"],
         "type": row["type"],
-        "blob": row["blob"] if may_use(call, row) else "",
+        "blob": row["blob"] if may_read_secret(call, row) else "",
         "links": {"self": call.url("v3", "credentials", row["id"])},
     }
 
 
 def render_ec2(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Render an EC2 credential for the OS-EC2 API."""
-    blob = credentials.ec2_blob(row["blob"])
+    blob = credentials.parse_ec2_blob(row["blob"])
     access = blob["access"]
     return {
         "user_id": row["user_id"],
         "tenant_id": row["project_id"],
         "access": access,
-        "secret": blob.get("secret") if may_use(call, row) else None,
+        "secret": blob.get("secret") if may_read_secret(call, row) else None,
         "trust_id": blob.get("trust_id"),
         "links": {"self": call.url("v3", "users", row["user_id"], "credentials", "OS-EC2", access)},
     }
@@ -105,7 +107,7 @@ class Credentials:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the credentials that the caller may see."""
         call.allow(credential={"user_id": call.identity.user_id})
-        reject_any(call.identity)
+        reject_delegated(call.identity)
         filters = call.query.exact("user_id", "type")
         async with self._database.read() as db:
             user_ids = (
@@ -115,7 +117,7 @@ class Credentials:
             )
         visible_user_ids = [
             user_id
-            async for user_id in in_turns(user_ids, POLICY_BATCH_SIZE)
+            async for user_id in iterate_cooperatively(user_ids, POLICY_BATCH_SIZE)
             if call.is_allowed("identity:get_credential", credential={"user_id": user_id})
         ]
         async with self._database.read() as db:
@@ -124,7 +126,7 @@ class Credentials:
             )
         visible = [
             credentials.decrypt_row(self._vault, row)
-            async for row in in_turns(credential_rows, DECRYPT_BATCH_SIZE)
+            async for row in iterate_cooperatively(credential_rows, DECRYPT_BATCH_SIZE)
         ]
         return collection(call, "credentials", visible, render)
 
@@ -132,7 +134,7 @@ class Credentials:
         """Create a credential. An EC2 credential's ID is derived from its access key."""
         attributes = call.part("credential")
         call.allow(credential={"user_id": attributes["user_id"]})
-        reject_any(call.identity)
+        reject_delegated(call.identity)
         columns, extra = rows.split_extra(attributes, COLUMNS)
         row: Row = {
             "id": self._service.new_id(),
@@ -144,7 +146,7 @@ class Credentials:
             if row["project_id"] is None:
                 raise bad_request("Expecting to find project_id in an EC2 credential.")
             check_project(call, row["project_id"])
-            blob = credentials.ec2_blob(row["blob"])
+            blob = credentials.parse_ec2_blob(row["blob"])
             row["id"] = credentials.ec2_id(blob["access"])
             if any(blob.get(name) for name in credentials.DELEGATION_FIELDS):
                 raise bad_request("An EC2 credential cannot name a delegation by itself.")
@@ -158,7 +160,7 @@ class Credentials:
         async with self._database.read() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
         call.allow(credential={"user_id": row["user_id"]})
-        reject_any(call.identity)
+        reject_delegated(call.identity)
         return {"credential": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
@@ -168,11 +170,11 @@ class Credentials:
         async with self._database.write() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})
-            reject_any(call.identity)
+            reject_delegated(call.identity)
             if "user_id" in changes:
                 call.allow(credential={"user_id": changes["user_id"]})
                 await users.get(db, changes["user_id"])
-            self._check_ec2(row, changes)
+            self._check_ec2_changes(row, changes)
             if row["type"].lower() == EC2 and "project_id" in changes:
                 check_project(call, changes["project_id"])
             new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
@@ -180,7 +182,7 @@ class Credentials:
             await credentials.update(db, self._vault, row, changes, self._service.now_us())
         return {"credential": render(call, {**row, **changes})}
 
-    def _check_ec2(self, row: Row, changes: Row) -> None:
+    def _check_ec2_changes(self, row: Row, changes: Row) -> None:
         """Reject changes to or from the EC2 type, or to its bindings. The keys may change."""
         was_ec2, will_be_ec2 = (
             row["type"].lower() == EC2,
@@ -190,7 +192,10 @@ class Credentials:
             raise bad_request("A credential's type cannot be changed to or from EC2.")
         if not was_ec2 or "blob" not in changes:
             return
-        old, new = credentials.ec2_blob(row["blob"]), credentials.ec2_blob(changes["blob"])
+        old, new = (
+            credentials.parse_ec2_blob(row["blob"]),
+            credentials.parse_ec2_blob(changes["blob"]),
+        )
         for name in credentials.DELEGATION_FIELDS:
             if old.get(name) != new.get(name):
                 raise bad_request(f"{name} can not be updated for credential")
@@ -200,7 +205,7 @@ class Credentials:
         async with self._database.write() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
             call.allow(credential={"user_id": row["user_id"]})
-            reject_any(call.identity)
+            reject_delegated(call.identity)
             await credentials.delete(db, row, self._service.now_us())
 
 
@@ -217,7 +222,14 @@ class Ec2Credentials:
         item_path = collection_path + "/{credential_id}"
         return [
             Route("GET", collection_path, "identity:ec2_list_credentials", self.list),
-            Route("POST", collection_path, "identity:ec2_create_credential", self.create, 201, EC2_CREATE),
+            Route(
+                "POST",
+                collection_path,
+                "identity:ec2_create_credential",
+                self.create,
+                201,
+                EC2_CREATE,
+            ),
             Route("GET", item_path, "identity:ec2_get_credential", self.show),
             Route("DELETE", item_path, "identity:ec2_delete_credential", self.delete, 204),
         ]
@@ -225,7 +237,7 @@ class Ec2Credentials:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List a user's EC2 credentials."""
         call.allow()
-        reject_any(call.identity)
+        reject_delegated(call.identity)
         user_id = call.variables["user_id"]
         async with self._database.read() as db:
             await users.get(db, user_id)
@@ -236,7 +248,7 @@ class Ec2Credentials:
         """Create an access key and a secret for a user in a project."""
         user_id, project_id = call.variables["user_id"], call.body["tenant_id"]
         call.allow(credential={"user_id": user_id})
-        reject_any(call.identity)
+        reject_delegated(call.identity)
         check_project(call, project_id)
         blob = {
             "access": self._service.new_id(),
@@ -260,21 +272,21 @@ class Ec2Credentials:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an EC2 credential by its access key."""
         # Access keys are random, so a 404 does not help guess them.
-        call.absence_is_open = True
+        call.not_found_is_public = True
         async with self._database.read() as db:
             row = await credentials.get_by_access(db, self._vault, call.variables["credential_id"])
-        self._check(call, row)
+        self._authorize(call, row)
         return {"credential": render_ec2(call, row)}
 
-    def _check(self, call: ApiRequest, row: Row) -> None:
+    def _authorize(self, call: ApiRequest, row: Row) -> None:
         call.allow(credential={"user_id": row["user_id"]})
-        reject_any(call.identity)
+        reject_delegated(call.identity)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an EC2 credential by its access key."""
         # Access keys are random, so a 404 does not help guess them.
-        call.absence_is_open = True
+        call.not_found_is_public = True
         async with self._database.write() as db:
             row = await credentials.get_by_access(db, self._vault, call.variables["credential_id"])
-            self._check(call, row)
+            self._authorize(call, row)
             await credentials.delete(db, row, self._service.now_us())

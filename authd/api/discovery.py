@@ -10,7 +10,7 @@ from core.api.route import PUBLIC, Route
 UPDATED = "2020-04-07T00:00:00Z"
 RELEASE = "v3.14"
 V3_TYPE = "application/vnd.openstack.identity-v3+json"
-HOME_TYPE = "application/json-home"
+JSON_HOME_TYPE = "application/json-home"
 RELATION = "https://docs.openstack.org/api/openstack-identity/3/rel/"
 PARAMETER = "https://docs.openstack.org/api/openstack-identity/3/param/"
 
@@ -30,7 +30,7 @@ class Discovery:
     """Version discovery endpoints."""
 
     def __init__(self, routes: list[Route]) -> None:
-        self._resources = home(routes)
+        self._resources = json_home_resources(routes)
 
     def routes(self) -> list[Route]:
         return [
@@ -40,18 +40,18 @@ class Discovery:
 
     async def versions(self, call: ApiRequest) -> ApiResponse:
         """Return all versions (300 Multiple Choices), or the JSON Home document."""
-        if wants_home(call):
-            return self._home("/v3")
+        if accepts_json_home(call):
+            return self._json_home_response("/v3")
         location = (("Location", call.url("v3") + "/"),)
         return ApiResponse({"versions": {"values": [version(call)]}}, 300, location)
 
     async def v3(self, call: ApiRequest) -> ApiResponse:
         """Return the v3 version document, or the JSON Home document."""
-        if wants_home(call):
-            return self._home("")
+        if accepts_json_home(call):
+            return self._json_home_response("")
         return ApiResponse({"version": version(call)})
 
-    def _home(self, prefix: str) -> ApiResponse:
+    def _json_home_response(self, prefix: str) -> ApiResponse:
         resources = {
             relation: {
                 key: prefix + value if key.startswith("href") and isinstance(value, str) else value
@@ -59,17 +59,17 @@ class Discovery:
             }
             for relation, resource in self._resources.items()
         }
-        return ApiResponse({"resources": resources}, 200, (("Content-Type", HOME_TYPE),))
+        return ApiResponse({"resources": resources}, 200, (("Content-Type", JSON_HOME_TYPE),))
 
 
-def wants_home(call: ApiRequest) -> bool:
+def accepts_json_home(call: ApiRequest) -> bool:
     """Return True if the client accepts JSON Home but not plain JSON."""
     accept = call.request.header("accept") or ""
     media_types = [part.partition(";")[0].strip() for part in accept.split(",")]
-    return HOME_TYPE in media_types and "application/json" not in media_types
+    return JSON_HOME_TYPE in media_types and "application/json" not in media_types
 
 
-def home(routes: list[Route]) -> dict[str, dict[str, Any]]:
+def json_home_resources(routes: list[Route]) -> dict[str, dict[str, Any]]:
     """Return the JSON Home resources, one for each path under /v3."""
     resources: dict[str, dict[str, Any]] = {}
     for route in routes:

@@ -36,7 +36,10 @@ class DomainOptions:
                 Route("PATCH", config_path + suffix, rule.format("update"), self.update, 200, BODY),
                 Route("DELETE", config_path + suffix, rule.format("delete"), self.delete, 204),
                 Route(
-                    "GET", f"{default}{suffix}/default", rule.format("get") + "_default", self.default
+                    "GET",
+                    f"{default}{suffix}/default",
+                    rule.format("get") + "_default",
+                    self.default,
                 ),
             ]
         for suffix in ("", "/{option}"):
@@ -69,7 +72,7 @@ class DomainOptions:
         async with self._database.read() as db:
             config = await domain_options.get_options(db, await self._domain_id(db, call))
         section, option = call.variables.get("group"), call.variables.get("option")
-        return {"config": domain_options.part(config, section, option)}
+        return {"config": domain_options.select_options(config, section, option)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a domain's options, limited to the group or option in the path."""
@@ -80,7 +83,7 @@ class DomainOptions:
             if section is not None:
                 domain_options.check_name(section, option)
                 config = expand_config(config, section, option)
-                domain_options.part(
+                domain_options.select_options(
                     await domain_options.get_options(db, domain_id), section, option
                 )
             domain_options.check(config)
@@ -94,7 +97,7 @@ class DomainOptions:
         async with self._database.write() as db:
             domain_id = await self._domain_id(db, call)
             if section is not None:
-                domain_options.part(
+                domain_options.select_options(
                     await domain_options.get_options(db, domain_id), section, option
                 )
             await domain_options.remove(db, domain_id, section, option)
@@ -103,7 +106,7 @@ class DomainOptions:
         """Show all defaults, those of one group, or a single default."""
         call.allow()
         section, option = call.variables.get("group"), call.variables.get("option")
-        return {"config": domain_options.part(domain_options.DEFAULTS, section, option)}
+        return {"config": domain_options.select_options(domain_options.DEFAULTS, section, option)}
 
     async def compliance(self, call: ApiRequest) -> dict[str, Any]:
         """Show the password requirements, which apply to all domains."""
@@ -111,7 +114,7 @@ class DomainOptions:
         async with self._database.read() as db:
             domain_id = await self._domain_id(db, call)
         if domain_id != domains.DEFAULT:
-            raise domain_options.invalid(
+            raise domain_options.invalid_config(
                 "reading security compliance information for any domain other than the "
                 "default domain is not allowed or supported"
             )
@@ -120,7 +123,7 @@ class DomainOptions:
         if option is None:
             return {"config": {"security_compliance": requirements}}
         if option not in requirements:
-            raise domain_options.invalid(f"{option} is not among {', '.join(COMPLIANCE)}")
+            raise domain_options.invalid_config(f"{option} is not among {', '.join(COMPLIANCE)}")
         return {"config": {option: requirements[option]}}
 
 
@@ -132,10 +135,12 @@ def expand_config(body: dict[str, Any], section: str, option: str | None) -> dic
     """
     if option is None:
         if set(body) != {section}:
-            raise domain_options.invalid(f"the request must contain exactly the group {section}")
+            raise domain_options.invalid_config(
+                f"the request must contain exactly the group {section}"
+            )
         return body
     if set(body) == {section} and isinstance(body[section], dict):
         body = body[section]
     if set(body) != {option}:
-        raise domain_options.invalid(f"the request must contain exactly the option {option}")
+        raise domain_options.invalid_config(f"the request must contain exactly the option {option}")
     return {section: body}

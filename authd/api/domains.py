@@ -33,7 +33,9 @@ ATTRIBUTES: Attributes = {
     "explicit_domain_id": ID,
 }
 CREATE = ObjectSchema({"domain": ObjectSchema(ATTRIBUTES, ["name"])}, ["domain"], more=False)
-UPDATE = ObjectSchema({"domain": ObjectSchema(ATTRIBUTES, least=1)}, ["domain"], more=False)
+UPDATE = ObjectSchema(
+    {"domain": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["domain"], more=False
+)
 COLUMNS = frozenset({"name", "description", "enabled", "options"})
 UNSETTABLE = frozenset({"id", "links", "tags", "is_domain", "explicit_domain_id"})
 
@@ -93,7 +95,7 @@ class Domains:
             "name": columns["name"],
             "description": columns.get("description") or "",
             "enabled": columns.get("enabled", True),
-            "options": immutable.merged({}, columns.get("options", {})),
+            "options": immutable.merge_options({}, columns.get("options", {})),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
         async with self._database.write() as db:
@@ -115,7 +117,7 @@ class Domains:
         attributes = call.part("domain")
         changes, extra = rows.split_extra(attributes, COLUMNS)
         # As in Keystone, this operation returns 404 to any caller.
-        call.absence_is_open = True
+        call.not_found_is_public = True
         async with self._database.write() as db:
             row = await domains.get(db, call.variables["domain_id"])
             call.allow(domain=row)
@@ -123,7 +125,7 @@ class Domains:
             if "description" in changes:
                 changes["description"] = changes["description"] or ""
             if "options" in changes:
-                changes["options"] = immutable.merged(row["options"], changes["options"])
+                changes["options"] = immutable.merge_options(row["options"], changes["options"])
             new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **new_extra}
             await domains.update(db, row, changes, self._service.now_us())

@@ -34,9 +34,9 @@ CREATE = ObjectSchema(
     more=False,
 )
 UPDATE = ObjectSchema(
-    {"endpoint_group": ObjectSchema(ATTRIBUTES, least=1)}, ["endpoint_group"], more=False
+    {"endpoint_group": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["endpoint_group"], more=False
 )
-TOP = "/v3/OS-EP-FILTER"
+BASE_PATH = "/v3/OS-EP-FILTER"
 
 
 def render(call: ApiRequest, row: Row) -> dict[str, Any]:
@@ -53,12 +53,17 @@ class EndpointGroups:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        collection_path, item_path = f"{TOP}/endpoint_groups", f"{TOP}/endpoint_groups/{{endpoint_group_id}}"
+        collection_path, item_path = (
+            f"{BASE_PATH}/endpoint_groups",
+            f"{BASE_PATH}/endpoint_groups/{{endpoint_group_id}}",
+        )
         project_path = item_path + "/projects/{project_id}"
         check_rule = "identity:get_endpoint_group_in_project"
         return [
             Route("GET", collection_path, "identity:list_endpoint_groups", self.list),
-            Route("POST", collection_path, "identity:create_endpoint_group", self.create, 201, CREATE),
+            Route(
+                "POST", collection_path, "identity:create_endpoint_group", self.create, 201, CREATE
+            ),
             Route("GET", item_path, "identity:get_endpoint_group", self.show),
             Route("PATCH", item_path, "identity:update_endpoint_group", self.update, 200, UPDATE),
             Route("DELETE", item_path, "identity:delete_endpoint_group", self.delete, 204),
@@ -85,7 +90,7 @@ class EndpointGroups:
             ),
             Route(
                 "GET",
-                f"{TOP}/projects/{{project_id}}/endpoint_groups",
+                f"{BASE_PATH}/projects/{{project_id}}/endpoint_groups",
                 "identity:list_endpoint_groups_for_project",
                 self.list_for_project,
             ),
@@ -148,10 +153,12 @@ class EndpointGroups:
     async def endpoints(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoints in an endpoint group."""
         async with self._database.read() as db:
-            endpoint_rows = await endpoint_filters.in_group(db, await self._get(db, call))
+            endpoint_rows = await endpoint_filters.get_group_endpoints(
+                db, await self._get(db, call)
+            )
         return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
-    async def _pair(self, db: Connection, call: ApiRequest) -> dict[str, str]:
+    async def _association_key(self, db: Connection, call: ApiRequest) -> dict[str, str]:
         """Return the endpoint group ID and project ID in the path, or raise a 404 Fault."""
         row = await self._get(db, call)
         project = await projects.get(db, call.variables["project_id"])
@@ -160,12 +167,12 @@ class EndpointGroups:
     async def add(self, call: ApiRequest) -> None:
         """Associate an endpoint group with a project."""
         async with self._database.write() as db:
-            await endpoint_filters.link(db, GROUP_LINKS, **await self._pair(db, call))
+            await endpoint_filters.link(db, GROUP_LINKS, **await self._association_key(db, call))
 
     async def check(self, call: ApiRequest) -> dict[str, Any]:
         """Check that an endpoint group is associated with a project."""
         async with self._database.read() as db:
-            pair = await self._pair(db, call)
+            pair = await self._association_key(db, call)
             if not await endpoint_filters.is_linked(db, GROUP_LINKS, **pair):
                 raise not_found("project association", "/".join(pair.values()))
         return {"project_endpoint_group": pair}
@@ -173,7 +180,7 @@ class EndpointGroups:
     async def remove(self, call: ApiRequest) -> None:
         """Remove the association between an endpoint group and a project."""
         async with self._database.write() as db:
-            await endpoint_filters.unlink(db, GROUP_LINKS, **await self._pair(db, call))
+            await endpoint_filters.unlink(db, GROUP_LINKS, **await self._association_key(db, call))
 
     async def list_for_project(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoint groups of a project."""
@@ -191,8 +198,11 @@ class ProjectEndpoints:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        collection_path = f"{TOP}/projects/{{project_id}}/endpoints"
-        item_path, check_rule = collection_path + "/{endpoint_id}", "identity:check_endpoint_in_project"
+        collection_path = f"{BASE_PATH}/projects/{{project_id}}/endpoints"
+        item_path, check_rule = (
+            collection_path + "/{endpoint_id}",
+            "identity:check_endpoint_in_project",
+        )
         return [
             Route("GET", collection_path, "identity:list_endpoints_for_project", self.list),
             Route("PUT", item_path, "identity:add_endpoint_to_project", self.add, 204),
@@ -201,7 +211,7 @@ class ProjectEndpoints:
             Route("DELETE", item_path, "identity:remove_endpoint_from_project", self.remove, 204),
             Route(
                 "GET",
-                f"{TOP}/endpoints/{{endpoint_id}}/projects",
+                f"{BASE_PATH}/endpoints/{{endpoint_id}}/projects",
                 "identity:list_projects_for_endpoint",
                 self.projects,
             ),
@@ -215,7 +225,7 @@ class ProjectEndpoints:
             endpoint_rows = await endpoint_filters.get_project_endpoints(db, project["id"])
         return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
 
-    async def _pair(self, db: Connection, call: ApiRequest) -> dict[str, str]:
+    async def _association_key(self, db: Connection, call: ApiRequest) -> dict[str, str]:
         call.allow()
         endpoint = await endpoints.get(db, call.variables["endpoint_id"])
         project = await projects.get(db, call.variables["project_id"])
@@ -224,19 +234,21 @@ class ProjectEndpoints:
     async def add(self, call: ApiRequest) -> None:
         """Associate an endpoint with a project."""
         async with self._database.write() as db:
-            await endpoint_filters.link(db, ENDPOINT_LINKS, **await self._pair(db, call))
+            await endpoint_filters.link(db, ENDPOINT_LINKS, **await self._association_key(db, call))
 
     async def check(self, call: ApiRequest) -> None:
         """Check that an endpoint is associated with a project."""
         async with self._database.read() as db:
-            pair = await self._pair(db, call)
+            pair = await self._association_key(db, call)
             if not await endpoint_filters.is_linked(db, ENDPOINT_LINKS, **pair):
                 raise not_found("project association", "/".join(pair.values()))
 
     async def remove(self, call: ApiRequest) -> None:
         """Remove the association between an endpoint and a project."""
         async with self._database.write() as db:
-            await endpoint_filters.unlink(db, ENDPOINT_LINKS, **await self._pair(db, call))
+            await endpoint_filters.unlink(
+                db, ENDPOINT_LINKS, **await self._association_key(db, call)
+            )
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects that an endpoint is associated with."""

@@ -29,7 +29,9 @@ CREATE = ObjectSchema(
     ["endpoint"],
     more=False,
 )
-UPDATE = ObjectSchema({"endpoint": ObjectSchema(ATTRIBUTES, least=1)}, ["endpoint"], more=False)
+UPDATE = ObjectSchema(
+    {"endpoint": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["endpoint"], more=False
+)
 COLUMNS = frozenset({"service_id", "interface", "url", "region_id", "enabled"})
 UNSETTABLE = frozenset({"id", "links", "region"})
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from authd.api.auth import groups_of, issue_token_response
-from authd.api.domains import render as domain_shown
-from authd.api.projects import render as project_shown
+from authd.api.auth import federated_group_ids, issue_token_response
+from authd.api.domains import render as render_domain
+from authd.api.projects import render as render_project
 from authd.assignment.available_scopes import list_available
 from authd.federation import mapping, users
 from authd.login.scope import Scope
@@ -40,7 +40,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 BASE = "/v3/OS-FEDERATION"
-IDP, MAPPING, SERVICE = "identity_provider", "mapping", "service_provider"
+IDP, MAPPING, SP = "identity_provider", "mapping", "service_provider"
 MINUTES_MAX = 60 * 24 * 365
 IDP_ATTRIBUTES: Attributes = {
     "id": text(1, 64),  # Some clients repeat the ID from the path.
@@ -69,10 +69,12 @@ PROTOCOL_BODY = ObjectSchema(
     ["protocol"],
     more=False,
 )
-PROTOCOL_CHANGE = ObjectSchema(
-    {"protocol": ObjectSchema(PROTOCOL_ATTRIBUTES, more=False, least=1)}, ["protocol"], more=False
+PROTOCOL_UPDATE = ObjectSchema(
+    {"protocol": ObjectSchema(PROTOCOL_ATTRIBUTES, more=False, min_properties=1)},
+    ["protocol"],
+    more=False,
 )
-SERVICE_ATTRIBUTES: Attributes = {
+SP_ATTRIBUTES: Attributes = {
     "id": text(1, 64),
     "auth_url": URL,
     "sp_url": URL,
@@ -80,13 +82,13 @@ SERVICE_ATTRIBUTES: Attributes = {
     "enabled": boolean,
     "relay_state_prefix": nullable(text(0, 256)),
 }
-SERVICE_BODY = ObjectSchema(
-    {SERVICE: ObjectSchema(SERVICE_ATTRIBUTES, ["auth_url", "sp_url"], more=False)},
-    [SERVICE],
+SP_BODY = ObjectSchema(
+    {SP: ObjectSchema(SP_ATTRIBUTES, ["auth_url", "sp_url"], more=False)},
+    [SP],
     more=False,
 )
-SERVICE_CHANGE = ObjectSchema(
-    {SERVICE: ObjectSchema(SERVICE_ATTRIBUTES, more=False, least=1)}, [SERVICE], more=False
+SP_UPDATE = ObjectSchema(
+    {SP: ObjectSchema(SP_ATTRIBUTES, more=False, min_properties=1)}, [SP], more=False
 )
 RELAY_STATE = "ss:mem:"
 
@@ -160,10 +162,24 @@ class IdentityProviders(_ClientNamedResource):
             Route("PATCH", item_path, rule("update"), self.update, 200, IDP_BODY),
             Route("DELETE", item_path, rule("delete"), self.delete, 204),
             Route("GET", protocols, "identity:list_protocols", self.list_protocols),
-            Route("PUT", protocol, "identity:create_protocol", self.add, 201, PROTOCOL_BODY),
+            Route(
+                "PUT",
+                protocol,
+                "identity:create_protocol",
+                self.create_protocol,
+                201,
+                PROTOCOL_BODY,
+            ),
             Route("GET", protocol, "identity:get_protocol", self.show_protocol),
-            Route("PATCH", protocol, "identity:update_protocol", self.change, 200, PROTOCOL_CHANGE),
-            Route("DELETE", protocol, "identity:delete_protocol", self.remove, 204),
+            Route(
+                "PATCH",
+                protocol,
+                "identity:update_protocol",
+                self.update_protocol,
+                200,
+                PROTOCOL_UPDATE,
+            ),
+            Route("DELETE", protocol, "identity:delete_protocol", self.delete_protocol, 204),
         ]
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -181,7 +197,7 @@ class IdentityProviders(_ClientNamedResource):
         call.allow()
         attributes = call.part(IDP)
         row: Row = {
-            "id": check_name(call.variables["idp_id"]),
+            "id": validate_id(call.variables["idp_id"]),
             "domain_id": attributes.get("domain_id") or "",
             "enabled": attributes.get("enabled", False),
             "description": attributes.get("description"),
@@ -262,12 +278,12 @@ class IdentityProviders(_ClientNamedResource):
             raise not_found("federation protocol", name)
         return matches[0]
 
-    async def add(self, call: ApiRequest) -> dict[str, Any]:
+    async def create_protocol(self, call: ApiRequest) -> dict[str, Any]:
         """Add a protocol to an identity provider."""
         call.allow()
         attributes = call.part("protocol")
         row: Row = {
-            "id": check_name(call.variables["protocol_id"]),
+            "id": validate_id(call.variables["protocol_id"]),
             "idp_id": call.variables["idp_id"],
             "mapping_id": attributes["mapping_id"],
             "remote_id_attribute": attributes.get("remote_id_attribute"),
@@ -288,7 +304,7 @@ class IdentityProviders(_ClientNamedResource):
         async with self._database.read() as db:
             return {"protocol": render_protocol(call, await self._protocol(db, call))}
 
-    async def change(self, call: ApiRequest) -> dict[str, Any]:
+    async def update_protocol(self, call: ApiRequest) -> dict[str, Any]:
         """Update a protocol."""
         call.allow()
         table = users.PROTOCOLS
@@ -301,7 +317,7 @@ class IdentityProviders(_ClientNamedResource):
             await db.execute(sa.update(table).where(where).values(attributes))
         return {"protocol": render_protocol(call, {**row, **attributes})}
 
-    async def remove(self, call: ApiRequest) -> None:
+    async def delete_protocol(self, call: ApiRequest) -> None:
         """Delete a protocol."""
         call.allow()
         table = users.PROTOCOLS
@@ -333,7 +349,7 @@ class Mappings(_ClientNamedResource):
     def _row(self, call: ApiRequest) -> Row:
         attributes = call.part(MAPPING)
         mapping.check_rules(attributes["rules"])
-        name = check_name(call.variables["mapping_id"])
+        name = validate_id(call.variables["mapping_id"])
         return {
             "id": name,
             "rules": attributes["rules"],
@@ -378,9 +394,9 @@ class ServiceProviders(_ClientNamedResource):
         rule = "identity:{}_service_provider".format
         return [
             Route("GET", collection_path, "identity:list_service_providers", self.list),
-            Route("PUT", item_path, rule("create"), self.create, 201, SERVICE_BODY),
+            Route("PUT", item_path, rule("create"), self.create, 201, SP_BODY),
             Route("GET", item_path, rule("get"), self.show),
-            Route("PATCH", item_path, rule("update"), self.update, 200, SERVICE_CHANGE),
+            Route("PATCH", item_path, rule("update"), self.update, 200, SP_UPDATE),
             Route("DELETE", item_path, rule("delete"), self.delete, 204),
         ]
 
@@ -391,15 +407,15 @@ class ServiceProviders(_ClientNamedResource):
         if "enabled" in call.query:
             filters["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
-            provider_rows = await rows.filter_by(db, users.SERVICES, **filters)
+            provider_rows = await rows.filter_by(db, users.SERVICE_PROVIDERS, **filters)
         return collection(call, "service_providers", provider_rows, render_service_provider)
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a service provider."""
         call.allow()
-        attributes = call.part(SERVICE)
+        attributes = call.part(SP)
         row: Row = {
-            "id": check_name(call.variables["service_provider_id"]),
+            "id": validate_id(call.variables["service_provider_id"]),
             "auth_url": attributes["auth_url"],
             "sp_url": attributes["sp_url"],
             "enabled": attributes.get("enabled", False),
@@ -407,32 +423,32 @@ class ServiceProviders(_ClientNamedResource):
             "relay_state_prefix": attributes.get("relay_state_prefix") or RELAY_STATE,
         }
         async with self._database.write() as db:
-            if await rows.by_id(db, users.SERVICES, row["id"]) is not None:
+            if await rows.by_id(db, users.SERVICE_PROVIDERS, row["id"]) is not None:
                 raise conflict(f"The service provider {row['id']} already exists.")
-            await rows.insert(db, users.SERVICES, row)
-        return {SERVICE: render_service_provider(call, row)}
+            await rows.insert(db, users.SERVICE_PROVIDERS, row)
+        return {SP: render_service_provider(call, row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a service provider."""
         return {
-            SERVICE: render_service_provider(
-                call, await self._get_row(call, users.SERVICES, SERVICE)
+            SP: render_service_provider(
+                call, await self._get_row(call, users.SERVICE_PROVIDERS, SP)
             )
         }
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a service provider."""
-        row = await self._get_row(call, users.SERVICES, SERVICE)
-        attributes = without_id(call.part(SERVICE))
+        row = await self._get_row(call, users.SERVICE_PROVIDERS, SP)
+        attributes = without_id(call.part(SP))
         if "relay_state_prefix" in attributes:
             attributes["relay_state_prefix"] = attributes["relay_state_prefix"] or RELAY_STATE
         async with self._database.write() as db:
-            await rows.update(db, users.SERVICES, row["id"], attributes)
-        return {SERVICE: render_service_provider(call, {**row, **attributes})}
+            await rows.update(db, users.SERVICE_PROVIDERS, row["id"], attributes)
+        return {SP: render_service_provider(call, {**row, **attributes})}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a service provider."""
-        await self._remove(call, users.SERVICES, SERVICE)
+        await self._remove(call, users.SERVICE_PROVIDERS, SP)
 
 
 class FederatedLogin:
@@ -471,9 +487,9 @@ class FederatedLogin:
     async def _list_scopes(self, call: ApiRequest, kind: str) -> dict[str, Any]:
         async with self._service.database.read() as db:
             scope_rows = await list_available(
-                db, call.identity.user_id, kind, groups_of(call.identity)
+                db, call.identity.user_id, kind, federated_group_ids(call.identity)
             )
-        renderer = project_shown if kind == "project" else domain_shown
+        renderer = render_project if kind == "project" else render_domain
         return collection(call, f"{kind}s", [row for row in scope_rows if row["enabled"]], renderer)
 
 
@@ -488,7 +504,7 @@ def without_id(attributes: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in attributes.items() if name != "id"}
 
 
-def check_name(name: str) -> str:
+def validate_id(name: str) -> str:
     """Validate and return a client-chosen ID, or raise a 400 Fault."""
     text(1, 64, pattern=r"[A-Za-z0-9_.-]+")(name, "id")
     return name

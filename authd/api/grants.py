@@ -26,7 +26,7 @@ from core.sql.rows import Row
 ACTORS = ("user", "group")
 
 
-class Subject(NamedTuple):
+class GrantRef(NamedTuple):
     """The actor, target and role that a grant path refers to."""
 
     actor: grants.Actor
@@ -62,7 +62,10 @@ class Grants:
                 inherited_path = f"/v3/OS-INHERIT/{target}s/{{{target}_id}}/{actor_path}"
                 route_list.append(
                     Route(
-                        "GET", f"{inherited_path}/inherited_to_projects", "identity:list_grants", self.list
+                        "GET",
+                        f"{inherited_path}/inherited_to_projects",
+                        "identity:list_grants",
+                        self.list,
                     )
                 )
                 route_list += self._routes_for(
@@ -88,7 +91,7 @@ class Grants:
             route("DELETE", "revoke", self.revoke),
         ]
 
-    async def _subject(self, db: Connection, call: ApiRequest) -> Subject:
+    async def _resolve_grant(self, db: Connection, call: ApiRequest) -> GrantRef:
         """Resolve the entities in the path and enforce the policy rule.
 
         Raises:
@@ -115,7 +118,7 @@ class Grants:
         if role is not None:
             policy_targets["role"] = {"name": role["name"], "domain_id": role["domain_id"] or None}
         call.allow(**policy_targets)
-        return Subject(actor, target, domain_id, role)
+        return GrantRef(actor, target, domain_id, role)
 
     def _inherited(self, call: ApiRequest) -> bool:
         return call.route.path.startswith("/v3/OS-INHERIT/")
@@ -123,7 +126,7 @@ class Grants:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the roles granted directly to the actor on the target."""
         async with self._database.read() as db:
-            grant_ref = await self._subject(db, call)
+            grant_ref = await self._resolve_grant(db, call)
             role_rows = await grants.direct_roles(
                 db, grant_ref.actor, grant_ref.target, inherited=self._inherited(call)
             )
@@ -132,7 +135,7 @@ class Grants:
     async def create(self, call: ApiRequest) -> None:
         """Grant a role."""
         async with self._database.write() as db:
-            grant_ref = await self._subject(db, call)
+            grant_ref = await self._resolve_grant(db, call)
             check_domain(grant_ref)
             await grants.grant(
                 db,
@@ -145,7 +148,7 @@ class Grants:
     async def check(self, call: ApiRequest) -> None:
         """Check that a role is granted directly to the actor on the target."""
         async with self._database.read() as db:
-            grant_ref = await self._subject(db, call)
+            grant_ref = await self._resolve_grant(db, call)
             await grants.check(
                 db,
                 grant_ref.actor,
@@ -158,7 +161,7 @@ class Grants:
         """Revoke a role, and delete the application credentials that depended on it."""
         now_us = self._service.now_us()
         async with self._database.write() as db:
-            grant_ref = await self._subject(db, call)
+            grant_ref = await self._resolve_grant(db, call)
             await grants.revoke(
                 db,
                 grant_ref.actor,
@@ -171,7 +174,7 @@ class Grants:
                 await application_credentials.delete_with_lost_roles(db, user_id, now_us)
 
 
-def check_domain(grant_ref: Subject) -> None:
+def check_domain(grant_ref: GrantRef) -> None:
     """Check that a domain-specific role is not granted outside its domain.
 
     Raises:

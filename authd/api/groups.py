@@ -28,7 +28,7 @@ ATTRIBUTES: Attributes = {
 }
 CREATE = ObjectSchema({"group": ObjectSchema(ATTRIBUTES, ["name"])}, ["group"], more=False)
 UPDATE = ObjectSchema(
-    {"group": ObjectSchema({**ATTRIBUTES, "name": NAME}, least=1)}, ["group"], more=False
+    {"group": ObjectSchema({**ATTRIBUTES, "name": NAME}, min_properties=1)}, ["group"], more=False
 )
 COLUMNS = frozenset({"name", "description"})
 UNSETTABLE = frozenset({"id", "links", "domain_id"})
@@ -140,7 +140,7 @@ class Groups:
     async def delete(self, call: ApiRequest) -> None:
         """Delete a group."""
         # As in Keystone, this operation returns 404 to any caller.
-        call.absence_is_open = True
+        call.not_found_is_public = True
         async with self._database.write() as db:
             row = await groups.get(db, call.variables["group_id"])
             call.allow(group=policy_target(row))

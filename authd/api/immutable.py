@@ -18,7 +18,9 @@ def check_update(kind: str, row: Row, changes: dict[str, Any]) -> None:
     """Reject an update of an immutable resource, unless it only clears the option."""
     if row["options"].get("immutable") is not True:
         return
-    only_clears_option = set(changes) == {"options"} and changes["options"].get("immutable", True) is not True
+    only_clears_option = (
+        set(changes) == {"options"} and changes["options"].get("immutable", True) is not True
+    )
     if not only_clears_option:
         raise forbidden(f"The {kind} {row['id']} is immutable: set that option to false first.")
 
@@ -29,7 +31,7 @@ def check_delete(kind: str, row: Row) -> None:
         raise forbidden(f"The {kind} {row['id']} is immutable: set that option to false first.")
 
 
-def merged(old: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
+def merge_options(old: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
     """Return the options with `changes` applied. A null value removes an option."""
     options = {**old, **changes}
     return {name: value for name, value in options.items() if value is not None}

@@ -49,7 +49,7 @@ class Inferences:
         call.allow()
         async with self._database.read() as db:
             prior = await roles.get(db, call.variables["prior_role_id"])
-            implied = await roles.implied_by(db, prior["id"])
+            implied = await roles.get_implied(db, prior["id"])
         inference = {
             "prior_role": render(call, prior),
             "implies": [render(call, row) for row in implied],
@@ -59,12 +59,12 @@ class Inferences:
             "links": {"self": call.url("v3", "roles", prior["id"], "implies")},
         }
 
-    async def _pair(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _get_roles(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         call.allow()
         prior = await roles.get(db, call.variables["prior_role_id"])
         return prior, await roles.get(db, call.variables["implied_role_id"])
 
-    def _inference(self, call: ApiRequest, prior: Row, implied: Row) -> dict[str, Any]:
+    def _render_inference(self, call: ApiRequest, prior: Row, implied: Row) -> dict[str, Any]:
         self_url = call.url("v3", "roles", prior["id"], "implies", implied["id"])
         return {
             "role_inference": {"prior_role": render(call, prior), "implies": render(call, implied)},
@@ -74,17 +74,17 @@ class Inferences:
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a rule that one role implies another."""
         async with self._database.write() as db:
-            prior, implied = await self._pair(db, call)
-            await roles.imply(db, prior, implied)
-        return self._inference(call, prior, implied)
+            prior, implied = await self._get_roles(db, call)
+            await roles.add_inference(db, prior, implied)
+        return self._render_inference(call, prior, implied)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an inference rule."""
         async with self._database.read() as db:
-            prior, implied = await self._pair(db, call)
-            if implied["id"] not in {row["id"] for row in await roles.implied_by(db, prior["id"])}:
+            prior, implied = await self._get_roles(db, call)
+            if implied["id"] not in {row["id"] for row in await roles.get_implied(db, prior["id"])}:
                 raise not_found("role inference", f"{prior['id']} implies {implied['id']}")
-        return self._inference(call, prior, implied)
+        return self._render_inference(call, prior, implied)
 
     async def check(self, call: ApiRequest) -> None:
         """Check that one role implies another."""
@@ -93,8 +93,8 @@ class Inferences:
     async def delete(self, call: ApiRequest) -> None:
         """Delete an inference rule."""
         async with self._database.write() as db:
-            prior, implied = await self._pair(db, call)
-            await roles.stop_implying(db, prior, implied, self._service.now_us())
+            prior, implied = await self._get_roles(db, call)
+            await roles.delete_inference(db, prior, implied, self._service.now_us())
 
     async def list_all(self, call: ApiRequest) -> dict[str, Any]:
         """List all inference rules, grouped by prior role."""

@@ -34,7 +34,7 @@ REGISTER = ObjectSchema(
     more=False,
 )
 UPDATE_REGISTERED = ObjectSchema(
-    {"registered_limit": ObjectSchema(REGISTERED, more=False, least=1)},
+    {"registered_limit": ObjectSchema(REGISTERED, more=False, min_properties=1)},
     ["registered_limit"],
     more=False,
 )
@@ -58,7 +58,7 @@ CREATE = ObjectSchema(
 UPDATE = ObjectSchema(
     {
         "limit": ObjectSchema(
-            {"resource_limit": LIMIT, "description": nullable(text())}, more=False, least=1
+            {"resource_limit": LIMIT, "description": nullable(text())}, more=False, min_properties=1
         )
     },
     ["limit"],
@@ -95,7 +95,10 @@ class RegisteredLimits:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        collection_path, item_path = "/v3/registered_limits", "/v3/registered_limits/{registered_limit_id}"
+        collection_path, item_path = (
+            "/v3/registered_limits",
+            "/v3/registered_limits/{registered_limit_id}",
+        )
         rule = "identity:{}_registered_limit"
         return [
             Route("GET", collection_path, rule.format("list") + "s", self.list),

@@ -42,12 +42,12 @@ class OAuth2:
 
     async def token(self, call: ApiRequest) -> ApiResponse:
         """Issue an access token for an application credential."""
-        fields = form_of(call)
+        fields = parse_form(call)
         if fields is None:
             return error_response(
                 400, "invalid_request", "The body must be form-encoded, with no repeated fields."
             )
-        client = client_of(call.request.header("authorization") or "", fields)
+        client = parse_client_credentials(call.request.header("authorization") or "", fields)
         if client is None:
             return error_response(401, "invalid_client", "Client authentication failed.")
         if "grant_type" not in fields:
@@ -58,7 +58,7 @@ class OAuth2:
             )
         credential: dict[str, Any] = {"id": client[0], "secret": client[1]}
         try:
-            attempt = methods.Attempt(call.request.peer)
+            attempt = methods.LoginAttempt(call.request.peer)
             auth_result = await methods.application_credential(self._service, credential, attempt)
             async with self._service.database.read() as db:
                 identity = await tokens.identity_for(self._service, db, auth_result, Scope())
@@ -72,7 +72,7 @@ class OAuth2:
         return ApiResponse(body, 200, NO_STORE)
 
 
-def form_of(call: ApiRequest) -> dict[str, str] | None:
+def parse_form(call: ApiRequest) -> dict[str, str] | None:
     """Return the form fields, or None if the body is not a form or repeats a field."""
     media_type = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
     if media_type != FORM:
@@ -85,7 +85,7 @@ def form_of(call: ApiRequest) -> dict[str, str] | None:
     return fields if len(fields) == len(pairs) else None
 
 
-def client_of(authorization: str, fields: dict[str, str]) -> tuple[str, str] | None:
+def parse_client_credentials(authorization: str, fields: dict[str, str]) -> tuple[str, str] | None:
     """Return the client ID and secret from the header or the form.
 
     Return None if neither or both have them. The header format is in RFC 6749 section 2.3.1.

@@ -21,7 +21,9 @@ ATTRIBUTES: Attributes = {"blob": text(most=65_536), "type": text(1, 255)}
 CREATE = ObjectSchema(
     {"policy": ObjectSchema(ATTRIBUTES, ["blob", "type"])}, ["policy"], more=False
 )
-UPDATE = ObjectSchema({"policy": ObjectSchema(ATTRIBUTES, least=1)}, ["policy"], more=False)
+UPDATE = ObjectSchema(
+    {"policy": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["policy"], more=False
+)
 COLUMNS = frozenset(ATTRIBUTES)
 UNSETTABLE = frozenset({"id", "links"})
 ASSOCIATION_TARGETS = {
@@ -113,7 +115,12 @@ class EndpointPolicies:
     def routes(self) -> list[Route]:
         base_path = "/v3/policies/{policy_id}/OS-ENDPOINT-POLICY"
         route_list = [
-            Route("GET", f"{base_path}/endpoints", "identity:list_endpoints_for_policy", self.endpoints),
+            Route(
+                "GET",
+                f"{base_path}/endpoints",
+                "identity:list_endpoints_for_policy",
+                self.endpoints,
+            ),
             Route(
                 "GET",
                 "/v3/endpoints/{endpoint_id}/OS-ENDPOINT-POLICY/policy",

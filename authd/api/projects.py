@@ -38,7 +38,9 @@ ATTRIBUTES: Attributes = {
     "tags": array(text(1, 255, pattern="[^,/]*"), most=80, unique=True),
 }
 CREATE = ObjectSchema({"project": ObjectSchema(ATTRIBUTES, ["name"])}, ["project"], more=False)
-UPDATE = ObjectSchema({"project": ObjectSchema(ATTRIBUTES, least=1)}, ["project"], more=False)
+UPDATE = ObjectSchema(
+    {"project": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["project"], more=False
+)
 COLUMNS = frozenset({"name", "description", "enabled", "options"})
 UNSETTABLE = frozenset({"id", "links", "tags", "is_domain", "domain_id", "parent_id", "parents"})
 
@@ -152,7 +154,7 @@ class Projects:
             "description": columns.get("description") or "",
             "enabled": columns.get("enabled", True),
             "is_domain": is_domain,
-            "options": immutable.merged({}, columns.get("options", {})),
+            "options": immutable.merge_options({}, columns.get("options", {})),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
 
@@ -178,7 +180,7 @@ class Projects:
                         if not relative["is_domain"]
                     ]
                 else:
-                    body[field] = nested(row["id"], relatives, field)
+                    body[field] = nested_ids(row["id"], relatives, field)
         return {"project": body}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
@@ -191,11 +193,11 @@ class Projects:
             if attributes.get("enabled") is False:
                 await escalation.check_project(db, call, row)
             immutable.check_update("project", row, attributes)
-            check_fixed(row, attributes)
+            check_hierarchy_unchanged(row, attributes)
             if "description" in changes:
                 changes["description"] = changes["description"] or ""
             if "options" in changes:
-                changes["options"] = immutable.merged(row["options"], changes["options"])
+                changes["options"] = immutable.merge_options(row["options"], changes["options"])
             new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **new_extra}
             if row["is_domain"]:
@@ -220,7 +222,7 @@ class Projects:
                 await projects.delete(db, row, self._service.now_us())
 
 
-def check_fixed(row: Row, attributes: dict[str, Any]) -> None:
+def check_hierarchy_unchanged(row: Row, attributes: dict[str, Any]) -> None:
     """Reject changes to a project's position in the hierarchy.
 
     Raises:
@@ -234,7 +236,7 @@ def check_fixed(row: Row, attributes: dict[str, Any]) -> None:
         raise forbidden("Update of `parent_id` is not allowed.")
 
 
-def nested(project_id: str, relatives: list[Row], field: str) -> dict[str, Any] | None:
+def nested_ids(project_id: str, relatives: list[Row], field: str) -> dict[str, Any] | None:
     """Return parent or subtree IDs as nested dictionaries, with None at the leaves."""
     if field == "parents":
         chain: dict[str, Any] | None = None
@@ -242,7 +244,7 @@ def nested(project_id: str, relatives: list[Row], field: str) -> dict[str, Any] 
             chain = {row["id"]: chain}
         return chain
     children = {
-        row["id"]: nested(row["id"], relatives, field)
+        row["id"]: nested_ids(row["id"], relatives, field)
         for row in relatives
         if row["parent_id"] == project_id
     }

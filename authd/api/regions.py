@@ -20,7 +20,9 @@ ATTRIBUTES: Attributes = {
     "parent_region_id": nullable(text(0, 255)),
 }
 CREATE = ObjectSchema({"region": ObjectSchema(ATTRIBUTES)}, ["region"], more=False)
-UPDATE = ObjectSchema({"region": ObjectSchema(ATTRIBUTES, least=1)}, ["region"], more=False)
+UPDATE = ObjectSchema(
+    {"region": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["region"], more=False
+)
 COLUMNS = frozenset({"description", "parent_region_id"})
 UNSETTABLE = frozenset({"id", "links"})
 

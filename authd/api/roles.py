@@ -23,7 +23,7 @@ ATTRIBUTES: Attributes = {
     "options": immutable.OPTIONS,
 }
 CREATE = ObjectSchema({"role": ObjectSchema(ATTRIBUTES, ["name"])}, ["role"], more=False)
-UPDATE = ObjectSchema({"role": ObjectSchema(ATTRIBUTES, least=1)}, ["role"], more=False)
+UPDATE = ObjectSchema({"role": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["role"], more=False)
 COLUMNS = frozenset({"name", "description", "options"})
 UNSETTABLE = frozenset({"id", "links", "domain_id"})
 
@@ -41,7 +41,7 @@ def render(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def allow(call: ApiRequest, row: Row) -> None:
+def authorize(call: ApiRequest, row: Row) -> None:
     """Enforce the route's policy rule, or its variant for domain-specific roles."""
     rule = call.route.rule
     if row["domain_id"]:
@@ -69,7 +69,7 @@ class Roles:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the global roles, or a domain's roles if `domain_id` is given."""
         domain_id = call.query.get("domain_id") or ""
-        allow(call, {"domain_id": domain_id})
+        authorize(call, {"domain_id": domain_id})
         filters = call.query.exact("name")
         async with self._database.read() as db:
             role_rows = await rows.filter_by(db, roles.TABLE, domain_id=domain_id, **filters)
@@ -84,10 +84,10 @@ class Roles:
             "domain_id": attributes.get("domain_id") or "",
             "name": columns["name"],
             "description": columns.get("description"),
-            "options": immutable.merged({}, columns.get("options", {})),
+            "options": immutable.merge_options({}, columns.get("options", {})),
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
-        allow(call, row)
+        authorize(call, row)
         async with self._database.write() as db:
             if row["domain_id"]:
                 await domains.get(db, row["domain_id"])
@@ -96,27 +96,27 @@ class Roles:
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a role."""
-        call.absence_is_open = True
+        call.not_found_is_public = True
         async with self._database.read() as db:
             row = await roles.get(db, call.variables["role_id"])
-        allow(call, row)
+        authorize(call, row)
         return {"role": render(call, row)}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a role."""
-        call.absence_is_open = (
+        call.not_found_is_public = (
             True  # The policy rule depends on whether the role is global or domain-specific.
         )
         attributes = call.part("role")
         changes, extra = rows.split_extra(attributes, COLUMNS)
         async with self._database.write() as db:
             row = await roles.get(db, call.variables["role_id"])
-            allow(call, row)
+            authorize(call, row)
             immutable.check_update("role", row, attributes)
             if "domain_id" in attributes and (attributes["domain_id"] or "") != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
             if "options" in changes:
-                changes["options"] = immutable.merged(row["options"], changes["options"])
+                changes["options"] = immutable.merge_options(row["options"], changes["options"])
             new_extra = {name: extra[name] for name in extra if name not in UNSETTABLE}
             changes["extra"] = {**row["extra"], **new_extra}
             await roles.update(db, row, changes, self._service.now_us())
@@ -124,9 +124,9 @@ class Roles:
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a role."""
-        call.absence_is_open = True
+        call.not_found_is_public = True
         async with self._database.write() as db:
             row = await roles.get(db, call.variables["role_id"])
-            allow(call, row)
+            authorize(call, row)
             immutable.check_delete("role", row)
             await roles.delete(db, row, self._service.now_us())

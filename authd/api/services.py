@@ -20,7 +20,9 @@ ATTRIBUTES: Attributes = {
     "enabled": boolean,
 }
 CREATE = ObjectSchema({"service": ObjectSchema(ATTRIBUTES, ["type"])}, ["service"], more=False)
-UPDATE = ObjectSchema({"service": ObjectSchema(ATTRIBUTES, least=1)}, ["service"], more=False)
+UPDATE = ObjectSchema(
+    {"service": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["service"], more=False
+)
 COLUMNS = frozenset({"type", "enabled"})
 UNSETTABLE = frozenset({"id", "links"})
 

@@ -44,7 +44,7 @@ REQUEST = ObjectSchema(
     },
     ["access", "signature"],
 )
-EC2 = ObjectSchema({"ec2Credentials": REQUEST, "credentials": REQUEST}, least=1)
+EC2 = ObjectSchema({"ec2Credentials": REQUEST, "credentials": REQUEST}, min_properties=1)
 
 
 class Signatures:

@@ -32,7 +32,9 @@ class Tags:
         item_path = collection_path + "/{value}"
         return [
             Route("GET", collection_path, "identity:list_project_tags", self.list),
-            Route("PUT", collection_path, "identity:update_project_tags", self.replace, 200, REPLACE),
+            Route(
+                "PUT", collection_path, "identity:update_project_tags", self.replace, 200, REPLACE
+            ),
             Route("DELETE", collection_path, "identity:delete_project_tags", self.clear, 204),
             Route("GET", item_path, "identity:get_project_tag", self.check, 204),
             Route("HEAD", item_path, "identity:get_project_tag", self.check, 204),

@@ -33,7 +33,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-ROLE = ObjectSchema({"id": ID, "name": NAME}, more=False, least=1)
+ROLE = ObjectSchema({"id": ID, "name": NAME}, more=False, min_properties=1)
 ATTRIBUTES: Attributes = {
     "trustor_user_id": text(1, 64),
     "trustee_user_id": text(1, 64),
@@ -172,7 +172,9 @@ class Trusts:
         if not project_id:
             return
         await projects.get(db, project_id)
-        trustor_roles = await grants.effective(db, root_trust["trustor_user_id"], "project", project_id)
+        trustor_roles = await grants.effective_roles(
+            db, root_trust["trustor_user_id"], "project", project_id
+        )
         missing = set(role_ids) - {role["id"] for role in trustor_roles}
         if missing:
             raise not_found("role", ", ".join(sorted(missing)))
@@ -190,7 +192,7 @@ class Trusts:
         }
 
     async def _get(self, db: Connection, call: ApiRequest) -> Row:
-        call.absence_is_open = True  # An exhausted trust returns 404 to its trustee.
+        call.not_found_is_public = True  # An exhausted trust returns 404 to its trustee.
         row = await trusts.get(db, call.variables["trust_id"], self._service.now_us())
         parties = {name: row[name] for name in ("trustor_user_id", "trustee_user_id")}
         call.allow(trust=parties)

@@ -11,7 +11,7 @@ from authd.api.projects import default_domain_id
 from authd.assignment import escalation
 from authd.assignment.available_scopes import list_available
 from authd.credential import trusts
-from authd.credential.delegation import reject_any
+from authd.credential.delegation import reject_delegated
 from authd.identity import password_rules, users
 from authd.login import logins
 from authd.login.known_addresses import LoginSource, login_source_of
@@ -62,12 +62,12 @@ ATTRIBUTES: Attributes = {
     "options": OPTIONS,
 }
 CREATE = ObjectSchema({"user": ObjectSchema(ATTRIBUTES, ["name"])}, ["user"], more=False)
-UPDATE = ObjectSchema({"user": ObjectSchema(ATTRIBUTES, least=1)}, ["user"], more=False)
-CHECK = ObjectSchema(
+UPDATE = ObjectSchema({"user": ObjectSchema(ATTRIBUTES, min_properties=1)}, ["user"], more=False)
+CHECK_PASSWORD = ObjectSchema(
     {"user": ObjectSchema({"password": text(0, PASSWORD_CHARS_MAX)}, ["password"], more=False)},
     ["user"],
 )
-CHANGE = ObjectSchema(
+CHANGE_PASSWORD = ObjectSchema(
     {
         "user": ObjectSchema(
             {
@@ -116,14 +116,16 @@ class Users:
             Route("GET", item_path, "identity:get_user", self.show),
             Route("PATCH", item_path, "identity:update_user", self.update, 200, UPDATE),
             Route("DELETE", item_path, "identity:delete_user", self.delete, 204),
-            Route("POST", f"{item_path}/password", PUBLIC, self.change_password, 204, CHANGE),
+            Route(
+                "POST", f"{item_path}/password", PUBLIC, self.change_password, 204, CHANGE_PASSWORD
+            ),
             Route(
                 "POST",
                 f"{item_path}/password/check",
                 "identity:check_password",
                 self.check_password,
                 200,
-                CHECK,
+                CHECK_PASSWORD,
             ),
             Route(
                 "DELETE", f"{item_path}/tokens", "identity:revoke_tokens_for_user", self.revoke, 204
@@ -242,7 +244,7 @@ class Users:
             row = await rows.by_id(db, users.TABLE, user_id)
             domain = await rows.by_id(db, domains.TABLE, row["domain_id"]) if row else None
         enabled_user = row if row and row["enabled"] and domain and domain["enabled"] else None
-        current = await logins.check(
+        current = await logins.check_password(
             self._service, enabled_user, attributes["original_password"], source, expired_too=True
         )
         assert row is not None
@@ -276,9 +278,9 @@ class Users:
         ):
             return {"password": "wrong"}
         now_us = self._service.now_us()
-        if not row["enabled"] or password_rules.inactive(self._service.settings, row, now_us):
+        if not row["enabled"] or password_rules.is_inactive(self._service.settings, row, now_us):
             return {"password": "disabled"}
-        is_expired = password_rules.expired(row["options"], stored["expires_us"], now_us)
+        is_expired = password_rules.is_expired(row["options"], stored["expires_us"], now_us)
         return {"password": "expired" if is_expired else "right"}
 
     async def _set_password(
@@ -303,7 +305,7 @@ class Users:
         """Raise a 400 Fault if the password was used recently."""
         settings = self._service.settings
         async with self._database.read() as db:
-            history = await users.passwords(db, source.name)
+            history = await users.password_history(db, source.name)
         for old in history[: settings.unique_last_password_count]:
             if await self._service.hasher.verify(password, old["hash"], source):
                 raise password_rules.password_reuse_error(settings)
@@ -315,8 +317,8 @@ class Users:
             call.allow()
             if not call.is_allowed("admin_required"):
                 # A delegated caller may not revoke the user's sessions.
-                reject_any(call.identity)
-            await trusts.revoke_of_user(db, row["id"], self._service.now_us())
+                reject_delegated(call.identity)
+            await trusts.revoke_for_user(db, row["id"], self._service.now_us())
 
     async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects on which a user has a role."""

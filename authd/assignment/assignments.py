@@ -32,13 +32,13 @@ class AssignmentGraph(NamedTuple):
     """The relations needed to expand grants into effective assignments."""
 
     members: Mapping[str, Iterable[str]]  # User IDs by group ID.
-    below: Mapping[str, Iterable[str]]  # IDs of all projects under a project or domain.
+    descendants: Mapping[str, Iterable[str]]  # IDs of all projects under a project or domain.
     implied: Mapping[str, Iterable[str]]  # Implied role IDs by prior role ID.
     # IDs of domain-specific roles, which never appear in tokens.
     domain_roles: frozenset[str]
 
 
-def effective(granted: Iterable[Assignment], graph: AssignmentGraph) -> list[Assignment]:
+def expand_grants(granted: Iterable[Assignment], graph: AssignmentGraph) -> list[Assignment]:
     """Return all effective assignments, once for each way in which they are derived."""
     unique: dict[Assignment, None] = {}
     for grant in granted:
@@ -53,7 +53,7 @@ def _expand_targets(grant: Assignment, graph: AssignmentGraph) -> Iterator[Assig
     if not grant.inherited:
         yield grant
         return
-    for project_id in graph.below.get(grant.target_id, ()):
+    for project_id in graph.descendants.get(grant.target_id, ()):
         yield grant._replace(
             target="project",
             target_id=project_id,

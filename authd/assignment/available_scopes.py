@@ -25,7 +25,7 @@ async def list_available(
     number of SQL statements does not grow with the number of projects.
     """
     columns = TABLE.c.target, TABLE.c.target_id, TABLE.c.inherited, TABLE.c.role_id
-    of_user = grants.is_actor(user_id, tuple(groups))
+    of_user = grants.applies_to_user(user_id, tuple(groups))
     granted = await rows.fetch_all(db, sa.select(*columns).where(of_user).distinct())
     effective_ids = await _effective_role_ids(db, {grant["role_id"] for grant in granted})
     granted = [grant for grant in granted if grant["role_id"] in effective_ids]
@@ -37,7 +37,9 @@ async def list_available(
     query = sa.select(projects.TABLE).where(projects.TABLE.c.id.in_(direct))
     scope_rows = await rows.fetch_all(db, query) if direct else []
     if target == "project":
-        inherited_targets = {(grant["target"], grant["target_id"]) for grant in granted if grant["inherited"]}
+        inherited_targets = {
+            (grant["target"], grant["target_id"]) for grant in granted if grant["inherited"]
+        }
         for target_type, target_id in sorted(inherited_targets):
             scope_rows += await _descendants(db, target_type, target_id)
     return sorted({row["id"]: row for row in scope_rows}.values(), key=lambda row: str(row["id"]))

@@ -24,7 +24,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 RULE = "identity:change_holder"
-GRANTED = sa.select(
+GRANTED_ROLES = sa.select(
     grants.TABLE.c.target, grants.TABLE.c.target_id, role.role.c.name, role.role.c.domain_id
 ).join(role.role, grants.TABLE.c.role_id == role.role.c.id)
 DELEGATED_ROLES = (
@@ -41,19 +41,23 @@ DELEGATED_ROLES = (
 
 async def check_user(db: Connection, call: ApiRequest, user: Row) -> None:
     """Raise a 403 Fault if the user has a role that the caller may not grant."""
-    granted = await rows.fetch_all(db, GRANTED.where(grants.is_actor(user["id"])).distinct())
+    granted = await rows.fetch_all(
+        db, GRANTED_ROLES.where(grants.applies_to_user(user["id"])).distinct()
+    )
     is_trustee = (trust.trust.c.trustee_user_id == user["id"]) & trust.trust.c.project_id.is_not(
         None
     )
     delegated = await rows.fetch_all(db, DELEGATED_ROLES.where(is_trustee).distinct())
-    await _check(db, call, {"user": {"domain_id": user["domain_id"]}}, granted + delegated)
+    await _check_grantable(
+        db, call, {"user": {"domain_id": user["domain_id"]}}, granted + delegated
+    )
 
 
 async def check_group(db: Connection, call: ApiRequest, group: Row) -> None:
     """Raise a 403 Fault if the group has a role that the caller may not grant."""
     of_group = (grants.TABLE.c.actor == "group") & (grants.TABLE.c.actor_id == group["id"])
-    granted = await rows.fetch_all(db, GRANTED.where(of_group).distinct())
-    await _check(db, call, {"group": {"domain_id": group["domain_id"]}}, granted)
+    granted = await rows.fetch_all(db, GRANTED_ROLES.where(of_group).distinct())
+    await _check_grantable(db, call, {"group": {"domain_id": group["domain_id"]}}, granted)
 
 
 async def check_project(db: Connection, call: ApiRequest, project: Row) -> None:
@@ -62,11 +66,11 @@ async def check_project(db: Connection, call: ApiRequest, project: Row) -> None:
     This check guards disabling and deleting a project.
     """
     on_project = (grants.TABLE.c.target == "project") & (grants.TABLE.c.target_id == project["id"])
-    granted = await rows.fetch_all(db, GRANTED.where(on_project).distinct())
-    await _check(db, call, {"user": {"domain_id": project["domain_id"]}}, granted)
+    granted = await rows.fetch_all(db, GRANTED_ROLES.where(on_project).distinct())
+    await _check_grantable(db, call, {"user": {"domain_id": project["domain_id"]}}, granted)
 
 
-async def _check(
+async def _check_grantable(
     db: Connection, call: ApiRequest, actor_target: dict[str, Any], role_grants: list[Row]
 ) -> None:
     if call.is_allowed("admin_required"):

@@ -108,7 +108,7 @@ async def get_user_ids(db: Connection, actor: Actor) -> list[str]:
     return [row["user_id"] for row in await rows.fetch_all(db, statement)]
 
 
-def is_actor(user_id: str, group_ids: Collection[str] = ()) -> sa.ColumnElement[bool]:
+def applies_to_user(user_id: str, group_ids: Collection[str] = ()) -> sa.ColumnElement[bool]:
     """Return a condition for the grants to a user, their groups and `group_ids`."""
     user_groups = sa.select(MEMBERSHIP.c.group_id).where(MEMBERSHIP.c.user_id == user_id)
     of_groups: sa.ColumnElement[bool] = TABLE.c.actor_id.in_(user_groups)
@@ -139,7 +139,7 @@ async def applies_to_target(db: Connection, target: str, target_id: str) -> sa.C
     )
 
 
-async def effective(
+async def effective_roles(
     db: Connection,
     user_id: str,
     target: str,
@@ -154,7 +154,7 @@ async def effective(
     statement = (
         sa.select(role.role)
         .join(TABLE, TABLE.c.role_id == role.role.c.id)
-        .where(is_actor(user_id, group_ids), await applies_to_target(db, target, target_id))
+        .where(applies_to_user(user_id, group_ids), await applies_to_target(db, target, target_id))
     )
     direct = {row["id"]: row for row in await rows.fetch_all(db, statement)}
     return await with_implied(db, direct)

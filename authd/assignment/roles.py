@@ -58,12 +58,12 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
 
 async def delete(db: Connection, row: Row, now_us: int) -> None:
     """Delete a role with its grants and trusts, and revoke the tokens that carry it."""
-    await trusts.delete_of_role(db, row["id"], now_us)
+    await trusts.delete_for_role(db, row["id"], now_us)
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await revocations.add(db, ROLE, row["name"], now_us)
 
 
-async def implied_by(db: Connection, prior_id: str) -> list[Row]:
+async def get_implied(db: Connection, prior_id: str) -> list[Row]:
     """Return the roles that a role implies directly, ordered by ID."""
     statement = (
         sa.select(TABLE)
@@ -74,7 +74,7 @@ async def implied_by(db: Connection, prior_id: str) -> list[Row]:
     return await rows.fetch_all(db, statement)
 
 
-async def imply(db: Connection, prior: Row, implied: Row) -> None:
+async def add_inference(db: Connection, prior: Row, implied: Row) -> None:
     """Add a rule that one role implies another.
 
     Raises:
@@ -84,27 +84,31 @@ async def imply(db: Connection, prior: Row, implied: Row) -> None:
         raise forbidden(f"{implied['id']} cannot be an implied role.")
     if implied["domain_id"] and not prior["domain_id"]:
         raise forbidden("Global role cannot imply a domain-specific role")
-    if prior["id"] in await closure(db, implied["id"]):
+    if prior["id"] in await implied_closure(db, implied["id"]):
         raise forbidden(f"{implied['id']} cannot be an implied role: it implies {prior['id']}.")
-    if not any(row["id"] == implied["id"] for row in await implied_by(db, prior["id"])):
+    if not any(row["id"] == implied["id"] for row in await get_implied(db, prior["id"])):
         await rows.insert(
             db, IMPLIED, {"prior_role_id": prior["id"], "implied_role_id": implied["id"]}
         )
 
 
-async def closure(db: Connection, role_id: str) -> set[str]:
+async def implied_closure(db: Connection, role_id: str) -> set[str]:
     """Return the IDs of a role and of all roles that it implies transitively."""
     role_ids, level = {role_id}, [role_id]
     while level:
         inference_rows = await rows.fetch_all(
             db, sa.select(IMPLIED).where(IMPLIED.c.prior_role_id.in_(level))
         )
-        level = [row["implied_role_id"] for row in inference_rows if row["implied_role_id"] not in role_ids]
+        level = [
+            row["implied_role_id"]
+            for row in inference_rows
+            if row["implied_role_id"] not in role_ids
+        ]
         role_ids.update(level)
     return role_ids
 
 
-async def stop_implying(db: Connection, prior: Row, implied: Row, now_us: int) -> None:
+async def delete_inference(db: Connection, prior: Row, implied: Row, now_us: int) -> None:
     """Delete an inference rule and revoke the tokens that carry the implied role.
 
     Raises:

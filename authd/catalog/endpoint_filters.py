@@ -27,18 +27,18 @@ async def get_group(db: Connection, group_id: str) -> Row:
     return row
 
 
-async def in_group(db: Connection, group: Row) -> list[Row]:
+async def get_group_endpoints(db: Connection, group: Row) -> list[Row]:
     """Return the endpoints that match all filters of an endpoint group."""
     return await rows.filter_by(db, catalog.endpoint, **group["filters"])
 
 
-def _link(table: sa.Table, values: dict[str, str]) -> list[sa.ColumnElement[bool]]:
+def _link_conditions(table: sa.Table, values: dict[str, str]) -> list[sa.ColumnElement[bool]]:
     return [table.c[name] == value for name, value in values.items()]
 
 
 async def is_linked(db: Connection, table: sa.Table, **values: str) -> bool:
     """Return True if a project is associated with an endpoint or endpoint group."""
-    statement = sa.select(table).where(*_link(table, values))
+    statement = sa.select(table).where(*_link_conditions(table, values))
     return await rows.fetch_one(db, statement) is not None
 
 
@@ -51,7 +51,7 @@ async def link(db: Connection, table: sa.Table, **values: str) -> None:
 
 async def unlink(db: Connection, table: sa.Table, **values: str) -> None:
     """Delete a project association, or raise a 404 Fault."""
-    if not await rows.delete(db, table, *_link(table, values)):
+    if not await rows.delete(db, table, *_link_conditions(table, values)):
         raise not_found("project association", "/".join(values.values()))
 
 
@@ -76,7 +76,7 @@ async def get_project_endpoints(db: Connection, project_id: str) -> list[Row]:
     )
     by_id = {row["id"]: row for row in await rows.fetch_all(db, statement)}
     for group in await get_project_groups(db, project_id):
-        by_id |= {row["id"]: row for row in await in_group(db, group)}
+        by_id |= {row["id"]: row for row in await get_group_endpoints(db, group)}
     return [by_id[name] for name in sorted(by_id)]
 
 
@@ -86,13 +86,13 @@ async def get_projects(db: Connection, table: sa.Table, **values: str) -> list[R
     statement = (
         sa.select(projects)
         .join(table, table.c.project_id == projects.c.id)
-        .where(*_link(table, values))
+        .where(*_link_conditions(table, values))
         .order_by(projects.c.id)
     )
     return await rows.fetch_all(db, statement)
 
 
-async def visible(db: Connection, project_id: str) -> list[Row]:
+async def get_visible_endpoints(db: Connection, project_id: str) -> list[Row]:
     """Return the endpoints in a project's catalog: its associated ones, or else all."""
     associated = await get_project_endpoints(db, project_id) if project_id else []
     return associated or await rows.filter_by(db, catalog.endpoint)

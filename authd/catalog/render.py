@@ -23,7 +23,7 @@ async def catalog_for(db: Connection, identity: Identity) -> list[dict[str, Any]
     if identity.project_id:
         values |= {"project_id": identity.project_id, "tenant_id": identity.project_id}
     endpoints: dict[str, list[dict[str, Any]]] = {}
-    for row in await endpoint_filters.visible(db, identity.project_id):
+    for row in await endpoint_filters.get_visible_endpoints(db, identity.project_id):
         url = expand_url(row["url"], values)
         if row["enabled"] and url is not None:
             endpoints.setdefault(row["service_id"], []).append(

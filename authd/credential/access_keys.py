@@ -13,7 +13,7 @@ from authd.accounts.sessions import Session
 from authd.credential import credentials, trusts
 from authd.login import methods
 from authd.login.auth_result import AuthResult
-from authd.login.scope import Name, Scope
+from authd.login.scope import EntityRef, Scope
 from authd.service import TOKEN_LIFETIME_S, Service
 from authd.tables.application_credential import application_credential
 from authd.tables.project import project
@@ -39,7 +39,7 @@ async def get_signer(service: Service, access: str) -> tuple[str, Identity] | No
         key = await credentials.get_ec2(db, service.vault, access)
         if key is None or not key["project_id"] or key[STATUS] == INACTIVE:
             return None
-        user = await methods.find_user(db, Name(id=key["user_id"]))
+        user = await methods.find_user(db, EntityRef(id=key["user_id"]))
         if user is None:
             return None
         auth_result = AuthResult(user, ("ec2credential",))
@@ -54,7 +54,7 @@ async def get_signer(service: Service, access: str) -> tuple[str, Identity] | No
             if row is None or trusts.has_ended(row, service.now_us()):
                 return None
             auth_result = auth_result._replace(trust=row)
-        scope = Scope("project", Name(id=key["project_id"]))
+        scope = Scope("project", EntityRef(id=key["project_id"]))
         try:
             identity = await tokens.identity_for(service, db, auth_result, scope)
         except Fault:
@@ -93,13 +93,13 @@ async def _lookup_access_key(service: Service, access: str) -> KeyReply | None:
         if user is not None:
             if user["project_id"] != key["project_id"]:
                 return None
-            if await methods.find_user(db, Name(id=user["id"])) is None:
+            if await methods.find_user(db, EntityRef(id=user["id"])) is None:
                 return None
-            identity = await _identity(service, db, user, members.full_name(user))
+            identity = await _iam_identity(service, db, user, members.full_name(user))
             if identity is None:
                 return None
             identity = msgspec.structs.replace(identity, access_key=access)
-            policy_sets = (await policies.documents(db, user),)
+            policy_sets = (await policies.get_documents(db, user),)
             return KeyReply(key["secret"], identity, policies=policy_sets, account_number=number)
     signer = await get_signer(service, access)
     return None if signer is None else KeyReply(*signer, account_number=number)
@@ -112,10 +112,10 @@ async def _lookup_role_session(
         role = await rows.by_id(db, members.TABLE, session.role_id)
         if role is None:
             return None
-        identity = await _identity(service, db, role, f"{role['name']}/{session.name}")
+        identity = await _iam_identity(service, db, role, f"{role['name']}/{session.name}")
         if identity is None:
             return None
-        policy_sets: tuple[tuple[str, ...], ...] = (await policies.documents(db, role),)
+        policy_sets: tuple[tuple[str, ...], ...] = (await policies.get_documents(db, role),)
         number = await numbers.get_number(db, role["project_id"])
     return KeyReply(
         session.secret,
@@ -128,7 +128,9 @@ async def _lookup_role_session(
     )
 
 
-async def _identity(service: Service, db: Connection, member: Row, name: str) -> Identity | None:
+async def _iam_identity(
+    service: Service, db: Connection, member: Row, name: str
+) -> Identity | None:
     """Return the role-less identity of an IAM user or role.
 
     Return None if its project or domain is missing or disabled.

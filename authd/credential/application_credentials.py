@@ -22,11 +22,11 @@ from core.sql.rows import Row
 TABLE = tables.application_credential
 ROLES = tables.application_credential_role
 RULES = tables.access_rule
-IN_ORDER = itemgetter("service", "path", "method", "id")
+RULE_SORT_KEY = itemgetter("service", "path", "method", "id")
 RULE_LINKS = tables.application_credential_rule
 PER_USER_MAX = 500
 RULES_PER_USER_MAX = 5000  # Rules remain after their credential is deleted.
-RULE_PARTS = ("service", "method", "path")
+RULE_FIELDS = ("service", "method", "path")
 
 
 async def get(db: Connection, credential_id: str) -> Row:
@@ -60,7 +60,7 @@ async def get_rules(db: Connection, credential_id: str) -> list[Row]:
         sa.select(RULES)
         .join(RULE_LINKS, RULE_LINKS.c.access_rule_id == RULES.c.id)
         .where(RULE_LINKS.c.credential_id == credential_id)
-        .order_by(RULE_LINKS.c.position, *(RULES.c[name] for name in RULE_PARTS))
+        .order_by(RULE_LINKS.c.position, *(RULES.c[name] for name in RULE_FIELDS))
     )
     return await rows.fetch_all(db, statement)
 
@@ -140,11 +140,11 @@ async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]
     """
     existing = await rows.filter_by(db, RULES, user_id=user_id)
     existing_ids = {row["id"] for row in existing}
-    ids_by_parts = {tuple(row[name] for name in RULE_PARTS): row["id"] for row in existing}
+    ids_by_parts = {tuple(row[name] for name in RULE_FIELDS): row["id"] for row in existing}
     rule_ids: dict[str, None] = {}
     new_rules: list[Row] = []
     for rule in rules:
-        parts = tuple(rule.get(name) for name in RULE_PARTS)
+        parts = tuple(rule.get(name) for name in RULE_FIELDS)
         if None in parts:
             if rule["id"] not in existing_ids:
                 raise not_found("access rule", rule["id"])
@@ -153,7 +153,7 @@ async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]
         if parts not in ids_by_parts:
             ids_by_parts[parts] = rule["id"]
             new_rules.append(
-                {"id": rule["id"], "user_id": user_id, **dict(zip(RULE_PARTS, parts, strict=True))}
+                {"id": rule["id"], "user_id": user_id, **dict(zip(RULE_FIELDS, parts, strict=True))}
             )
         rule_ids[ids_by_parts[parts]] = None
     if len(existing) + len(new_rules) > RULES_PER_USER_MAX:
@@ -175,7 +175,7 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
 async def delete_with_lost_roles(db: Connection, user_id: str, now_us: int) -> None:
     """Delete a user's credentials that have a role the user has lost on the project."""
     for row in await rows.filter_by(db, TABLE, user_id=user_id):
-        user_roles = await grants.effective(db, user_id, "project", row["project_id"])
+        user_roles = await grants.effective_roles(db, user_id, "project", row["project_id"])
         required_ids = {role_row["id"] for role_row in await get_roles(db, row["id"])}
         if not required_ids <= {role_row["id"] for role_row in user_roles}:
             await delete(db, row, now_us)

@@ -31,7 +31,7 @@ def ec2_id(access: str) -> str:
     return hashlib.sha256(access.encode()).hexdigest()
 
 
-def ec2_blob(blob: str) -> dict[str, Any]:
+def parse_ec2_blob(blob: str) -> dict[str, Any]:
     """Parse an EC2 credential's JSON blob.
 
     Raises:
@@ -77,7 +77,7 @@ async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
     if not matches:
         return None
     row = decrypt_row(vault, matches[0])
-    blob = ec2_blob(row["blob"])
+    blob = parse_ec2_blob(row["blob"])
     if not blob.get("secret"):
         return None
     return {
@@ -91,7 +91,9 @@ async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
     }
 
 
-async def list_for_user(db: Connection, vault: Vault, user_id: str, credential_type: str) -> list[Row]:
+async def list_for_user(
+    db: Connection, vault: Vault, user_id: str, credential_type: str
+) -> list[Row]:
     """Return a user's decrypted credentials of one type, such as `ec2` or `totp`."""
     credential_rows = await rows.filter_by(db, TABLE, user_id=user_id, type=credential_type)
     return [decrypt_row(vault, row) for row in credential_rows]
@@ -103,7 +105,9 @@ async def list_user_ids(db: Connection) -> list[str]:
     return [str(name) for name in result.scalars()]
 
 
-async def list_for_users(db: Connection, user_ids: Sequence[str], credential_type: str | None) -> list[Row]:
+async def list_for_users(
+    db: Connection, user_ids: Sequence[str], credential_type: str | None
+) -> list[Row]:
     """Return the users' encrypted credentials, sorted by ID, optionally of one type only."""
     credential_rows: list[Row] = []
     for start in range(0, len(user_ids), USER_BATCH_SIZE):
@@ -141,7 +145,7 @@ async def _encrypt_row(db: Connection, vault: Vault, row: Row) -> Row:
     """
     lookup = None
     if row["type"].lower() == EC2:
-        lookup = ec2_id(ec2_blob(row["blob"])["access"])
+        lookup = ec2_id(parse_ec2_blob(row["blob"])["access"])
         for other in await rows.filter_by(db, TABLE, lookup=lookup):
             if other["id"] != row["id"]:
                 raise conflict("Conflict occurred attempting to store credential - it exists.")
@@ -172,11 +176,11 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
 
 async def _revoke(db: Connection, row: Row, now_us: int) -> None:
     if row["type"].lower() == EC2:
-        access = ec2_blob(row["blob"])["access"]
+        access = parse_ec2_blob(row["blob"])["access"]
         await revocations.add_under_parent(db, (USER, row["user_id"]), CREDENTIAL, access, now_us)
 
 
-async def delete_of_project(db: Connection, project_id: str) -> None:
+async def delete_for_project(db: Connection, project_id: str) -> None:
     """Delete the credentials of a project that is being deleted.
 
     The project's deletion revokes their tokens and keys.

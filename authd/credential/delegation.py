@@ -8,15 +8,17 @@ from __future__ import annotations
 from core.api.fault import forbidden
 from core.auth.identity import Identity
 
-DELEGATED = frozenset({"application_credential", "ec2credential", "oauth1", "s3"})
+DELEGATED_METHODS = frozenset({"application_credential", "ec2credential", "oauth1", "s3"})
 
 
 def is_delegated(identity: Identity) -> bool:
     """Return True if the caller authenticated with a delegated credential."""
-    return bool(identity.application_credential_id) or bool(DELEGATED & set(identity.methods))
+    return bool(identity.application_credential_id) or bool(
+        DELEGATED_METHODS & set(identity.methods)
+    )
 
 
-def reject_any(identity: Identity) -> None:
+def reject_delegated(identity: Identity) -> None:
     """Raise a 403 Fault for any trust or delegation, to protect a user's secrets."""
     if identity.trust_id or is_delegated(identity):
         raise forbidden("Delegated tokens cannot access credentials directly.")

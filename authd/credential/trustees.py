@@ -11,7 +11,7 @@ from core.api.fault import forbidden, not_found
 from core.sql import rows
 
 
-async def with_trust(service: Service, auth_result: AuthResult, trust_id: str) -> AuthResult:
+async def consume_trust(service: Service, auth_result: AuthResult, trust_id: str) -> AuthResult:
     """Bind a trustee's authentication result to a trust, and consume one use.
 
     Raises:

@@ -80,18 +80,18 @@ async def delete(db: Connection, trust_id: str, now_us: int) -> None:
     await rows.delete(db, TABLE, TABLE.c.id == trust_id)
 
 
-async def delete_of_user(db: Connection, user_id: str, now_us: int) -> None:
+async def delete_for_user(db: Connection, user_id: str, now_us: int) -> None:
     """Delete all trusts in which a user is the trustor or the trustee."""
     involves_user = (TABLE.c.trustor_user_id == user_id) | (TABLE.c.trustee_user_id == user_id)
     await _delete_where(db, involves_user, now_us)
 
 
-async def delete_of_project(db: Connection, project_id: str, now_us: int) -> None:
+async def delete_for_project(db: Connection, project_id: str, now_us: int) -> None:
     """Delete all trusts for a project."""
     await _delete_where(db, TABLE.c.project_id == project_id, now_us)
 
 
-async def delete_of_role(db: Connection, role_id: str, now_us: int) -> None:
+async def delete_for_role(db: Connection, role_id: str, now_us: int) -> None:
     """Delete all trusts that delegate a role."""
     trust_ids = sa.select(ROLES.c.trust_id).where(ROLES.c.role_id == role_id)
     await _delete_where(db, TABLE.c.id.in_(trust_ids), now_us)
@@ -102,7 +102,7 @@ async def _delete_where(db: Connection, condition: sa.ColumnElement[bool], now_u
         await delete(db, row["id"], now_us)
 
 
-async def revoke_of_domain(db: Connection, domain_id: str, now_us: int) -> None:
+async def revoke_for_domain(db: Connection, domain_id: str, now_us: int) -> None:
     """Revoke the tokens of trusts with a trustor or trustee in a domain.
 
     Call this when the domain is disabled or deleted, because such tokens may name only another
@@ -114,7 +114,7 @@ async def revoke_of_domain(db: Connection, domain_id: str, now_us: int) -> None:
     )
 
 
-async def revoke_of_user(db: Connection, user_id: str, now_us: int) -> None:
+async def revoke_for_user(db: Connection, user_id: str, now_us: int) -> None:
     """Revoke all tokens of a user, including those that impersonate a trustor."""
     await revocations.add(db, USER, user_id, now_us)
     await _revoke_where(db, TABLE.c.trustee_user_id == user_id, now_us)

@@ -13,12 +13,12 @@ from cryptography.exceptions import InvalidTag
 
 from core.auth import keyring as keys
 from core.auth.keyring import Keyring
-from core.auth.token import NONCE_BYTES, PRINT_BYTES
+from core.auth.token import FINGERPRINT_BYTES, NONCE_BYTES
 from core.env import Env
 from core.errors import Corrupt
 
 DIRECTORY = "credential"
-_DOMAIN = b"ringstack credential 1/"
+_AAD_PREFIX = b"ringstack credential 1/"
 
 
 class Vault:
@@ -35,8 +35,8 @@ class Vault:
         key = self._keyring.primary
         assert key is not None
         nonce = self._env.random_bytes(NONCE_BYTES)
-        encrypted = key.cipher.encrypt(nonce, blob.encode(), _DOMAIN + name.encode())
-        return key.print + nonce + encrypted
+        encrypted = key.cipher.encrypt(nonce, blob.encode(), _AAD_PREFIX + name.encode())
+        return key.fingerprint + nonce + encrypted
 
     def decrypt(self, name: str, encrypted: bytes) -> str:
         """Decrypt a blob.
@@ -44,7 +44,7 @@ class Vault:
         Raises:
             Corrupt: The key is missing, or the row was tampered with.
         """
-        fingerprint, rest = encrypted[:PRINT_BYTES], encrypted[PRINT_BYTES:]
+        fingerprint, rest = encrypted[:FINGERPRINT_BYTES], encrypted[FINGERPRINT_BYTES:]
         key = self._keyring.keys.get(fingerprint)
         if key is None:
             self._keyring.load()
@@ -55,7 +55,7 @@ class Vault:
             )
         nonce, ciphertext = rest[:NONCE_BYTES], rest[NONCE_BYTES:]
         try:
-            return key.cipher.decrypt(nonce, ciphertext, _DOMAIN + name.encode()).decode()
+            return key.cipher.decrypt(nonce, ciphertext, _AAD_PREFIX + name.encode()).decode()
         except InvalidTag:
             raise Corrupt(
                 "BadCredential", f"credential {name} failed integrity verification"

@@ -19,7 +19,7 @@ PLACEHOLDER = re.compile(r"\{(\d{1,2})\}")
 PATTERN_CHARS_MAX = 512
 VALUE_CHARS_MAX = 1024  # Patterns match only this many characters of a value.
 
-_DOMAIN = ObjectSchema({"id": text(1), "name": text(1)}, more=False, least=1)
+_DOMAIN = ObjectSchema({"id": text(1), "name": text(1)}, more=False, min_properties=1)
 _ROLE = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
 _LOCAL = ObjectSchema(
     {
@@ -34,7 +34,7 @@ _LOCAL = ObjectSchema(
             more=False,
         ),
         "group": ObjectSchema(
-            {"id": text(1), "name": text(1), "domain": _DOMAIN}, more=False, least=1
+            {"id": text(1), "name": text(1), "domain": _DOMAIN}, more=False, min_properties=1
         ),
         "groups": text(1),
         "group_ids": text(1),
@@ -63,7 +63,7 @@ _RULE = ObjectSchema(
     {"local": array(_LOCAL), "remote": array(_REMOTE, least=1)}, ["local", "remote"], more=False
 )
 RULES = array(_RULE, least=1, most=1000)
-KINDS = ("any_one_of", "not_any_of", "blacklist", "whitelist")
+CONDITION_KEYS = ("any_one_of", "not_any_of", "blacklist", "whitelist")
 
 Values = Sequence[Sequence[str]]
 
@@ -96,7 +96,7 @@ def check_rules(rules: Any) -> None:
     for rule in rules:
         value_count = 0
         for remote in rule["remote"]:
-            kinds = [kind for kind in KINDS if kind in remote]
+            kinds = [kind for kind in CONDITION_KEYS if kind in remote]
             if len(kinds) > 1:
                 raise bad_request(
                     "A remote rule can have only one of any_one_of, not_any_of, blacklist, "
@@ -146,7 +146,7 @@ def map_claims(
     """
     parts: list[dict[str, Any]] = []
     for rule in rules:
-        values = requirements(rule["remote"], claims)
+        values = match_requirements(rule["remote"], claims)
         if values is not None:
             parts += [_substitute(local, values) for local in rule["local"]]
     users = [part["user"] for part in parts if part.get("user")]
@@ -174,7 +174,7 @@ def map_claims(
     )
 
 
-def requirements(
+def match_requirements(
     remote: Sequence[Mapping[str, Any]], claims: Mapping[str, list[str]]
 ) -> Values | None:
     """Return the values that a rule's requirements yield, or None if one fails."""
@@ -191,9 +191,13 @@ def requirements(
             if any(_matches(value, requirement["not_any_of"], regex=regex) for value in values):
                 return None
         elif "blacklist" in requirement:
-            yielded.append([v for v in values if not _matches(v, requirement["blacklist"], regex=regex)])
+            yielded.append(
+                [v for v in values if not _matches(v, requirement["blacklist"], regex=regex)]
+            )
         elif "whitelist" in requirement:
-            yielded.append([v for v in values if _matches(v, requirement["whitelist"], regex=regex)])
+            yielded.append(
+                [v for v in values if _matches(v, requirement["whitelist"], regex=regex)]
+            )
         else:
             yielded.append(values)
     return yielded
@@ -232,17 +236,17 @@ def _single(value: Any) -> str:
     return str(value)
 
 
-def _many(value: Any) -> list[str]:
+def _as_list(value: Any) -> list[str]:
     return [str(item) for item in value] if isinstance(value, list) else [str(value)]
 
 
 def _group_ids(parts: Sequence[Mapping[str, Any]]) -> list[str]:
     group_ids: list[str] = []
     for part in parts:
-        group_ids += _many(part.get("group_ids", []))
+        group_ids += _as_list(part.get("group_ids", []))
         group = part.get("group", {})
         if "id" in group:
-            group_ids += _many(group["id"])
+            group_ids += _as_list(group["id"])
     return [name for name in group_ids if name]
 
 
@@ -250,8 +254,8 @@ def _groups(parts: Sequence[Mapping[str, Any]]) -> list[tuple[str, Mapping[str, 
     group_refs: list[tuple[str, Mapping[str, str]]] = []
     for part in parts:
         if "groups" in part:
-            group_refs += [(name, part.get("domain", {})) for name in _many(part["groups"])]
+            group_refs += [(name, part.get("domain", {})) for name in _as_list(part["groups"])]
         group = part.get("group", {})
         if "name" in group:
-            group_refs += [(name, group.get("domain", {})) for name in _many(group["name"])]
+            group_refs += [(name, group.get("domain", {})) for name in _as_list(group["name"])]
     return group_refs

@@ -37,7 +37,7 @@ ALGORITHMS = {
 }
 FETCH_TIMEOUT_S = 5.0
 RESPONSE_BYTES_MAX = 1024 * 1024
-KEYS_FRESH_US = 600_000_000
+KEYS_TTL_US = 600_000_000
 KEYS_REFETCH_US = 5_000_000  # Minimum refetch interval, even if tokens name unknown keys.
 LEEWAY_S = 30
 LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
@@ -72,7 +72,7 @@ class OpenIdConnect:
         self._env = env
         self._path = path
         self._metadata_cache: dict[str, _ProviderMetadata] = {}
-        self._client = ExternalClient(by_proxy=True)
+        self._client = ExternalClient(use_proxy=True)
 
     def provider(self, idp_id: str) -> Provider:
         """Return the settings of an identity provider.
@@ -122,9 +122,9 @@ class OpenIdConnect:
 
         try:
             kid = jwt.get_unverified_header(token).get("kid")
-            key = _key(metadata.keys, kid)
+            key = _find_key(metadata.keys, kid)
             if key is None:
-                key = _key((await self._get_metadata(provider, again=True)).keys, kid)
+                key = _find_key((await self._get_metadata(provider, again=True)).keys, kid)
             if key is None:
                 raise unauthorized()
             claims: dict[str, Any] = jwt.decode(
@@ -142,7 +142,9 @@ class OpenIdConnect:
             )
         except jwt.PyJWTError:
             raise unauthorized() from None
-        if not _is_for(provider, claims) or not _is_timely(claims, self._env.wall_us() / 1e6):
+        if not _has_accepted_audience(provider, claims) or not _is_within_validity(
+            claims, self._env.wall_us() / 1e6
+        ):
             raise unauthorized()
         return claims
 
@@ -159,9 +161,9 @@ class OpenIdConnect:
             {"Authorization": f"Basic {basic}"},
             urlencode({"token": token, "token_type_hint": "access_token"}).encode(),
         )
-        if claims.get("active") is not True or not _is_for(provider, claims):
+        if claims.get("active") is not True or not _has_accepted_audience(provider, claims):
             raise unauthorized()
-        if not _is_timely(claims, self._env.wall_us() / 1e6):
+        if not _is_within_validity(claims, self._env.wall_us() / 1e6):
             raise unauthorized()
         return claims
 
@@ -180,7 +182,7 @@ class OpenIdConnect:
 
         metadata = self._metadata_cache.get(provider.issuer)
         now_us = self._env.wall_us()
-        max_age_us = KEYS_REFETCH_US if again else KEYS_FRESH_US
+        max_age_us = KEYS_REFETCH_US if again else KEYS_TTL_US
         if metadata is not None and now_us - metadata.fetched_us < max_age_us:
             return metadata
         base = provider.issuer.rstrip("/")
@@ -233,14 +235,14 @@ class OpenIdConnect:
         return document
 
 
-def _key(keys: jwt.PyJWKSet, kid: object) -> jwt.PyJWK | None:
+def _find_key(keys: jwt.PyJWKSet, kid: object) -> jwt.PyJWK | None:
     """Return the key with ID `kid`, or the only key if `kid` is None."""
     if kid is None:
         return keys.keys[0] if len(keys.keys) == 1 else None
     return next((key for key in keys.keys if key.key_id == kid), None)
 
 
-def _is_for(provider: Provider, claims: Mapping[str, Any]) -> bool:
+def _has_accepted_audience(provider: Provider, claims: Mapping[str, Any]) -> bool:
     """Return True if the token was issued to this client or an accepted audience."""
     accepted = {provider.client_id, *provider.audiences}
     audience = claims.get("aud", [])
@@ -249,7 +251,7 @@ def _is_for(provider: Provider, claims: Mapping[str, Any]) -> bool:
     return any(isinstance(recipient, str) and recipient in accepted for recipient in recipients)
 
 
-def _is_timely(claims: Mapping[str, Any], now_s: float) -> bool:
+def _is_within_validity(claims: Mapping[str, Any], now_s: float) -> bool:
     """Return True if the current time is within the token's `nbf` and `exp`."""
     expires_s, not_before_s = claims.get("exp", now_s + 1), claims.get("nbf", 0)
     return (

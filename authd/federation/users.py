@@ -21,7 +21,7 @@ PROVIDERS = federation.identity_provider
 PROTOCOLS = federation.protocol
 MAPPINGS = federation.mapping
 FEDERATED_USERS = federation.federated_user
-SERVICES = federation.service_provider
+SERVICE_PROVIDERS = federation.service_provider
 UNIQUE_CHARS_MAX = 255
 
 

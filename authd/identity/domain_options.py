@@ -76,10 +76,10 @@ DEFAULTS: Mapping[str, Mapping[str, Any]] = {
         "auth_pool_connection_lifetime": 60,
     },
 }
-SECRET = {("ldap", "password")}
+SECRET_OPTIONS = {("ldap", "password")}
 
 
-def invalid(reason: str) -> Exception:
+def invalid_config(reason: str) -> Exception:
     """Return the 403 error for an invalid configuration."""
     return forbidden(f"Invalid domain specific configuration: {reason}.")
 
@@ -87,20 +87,22 @@ def invalid(reason: str) -> Exception:
 def check_name(section: str, option: str | None = None) -> None:
     """Raise a 403 Fault for an unknown section or option."""
     if section not in DEFAULTS:
-        raise invalid(f"group {section} is not supported")
-    is_supported = option is None or option in DEFAULTS[section] or (section, option) in SECRET
+        raise invalid_config(f"group {section} is not supported")
+    is_supported = (
+        option is None or option in DEFAULTS[section] or (section, option) in SECRET_OPTIONS
+    )
     if not is_supported:
-        raise invalid(f"option {option} in group {section} is not supported")
+        raise invalid_config(f"option {option} in group {section} is not supported")
 
 
 def check(config: Mapping[str, Any]) -> None:
     """Raise a 403 Fault if a configuration is empty or has unknown names."""
     if not config:
-        raise invalid("No options specified")
+        raise invalid_config("No options specified")
     for section, options in config.items():
         check_name(section)
         if not isinstance(options, dict) or not options:
-            raise invalid(f"the value of group {section} should be a dictionary of options")
+            raise invalid_config(f"the value of group {section} should be a dictionary of options")
         for option in options:
             check_name(section, option)
 
@@ -110,12 +112,14 @@ async def get_options(db: Connection, domain_id: str) -> Options:
     statement = sa.select(TABLE).where(TABLE.c.domain_id == domain_id)
     options: Options = {}
     for row in await rows.fetch_all(db, statement.order_by(TABLE.c.section, TABLE.c.option)):
-        if (row["section"], row["option"]) not in SECRET:
+        if (row["section"], row["option"]) not in SECRET_OPTIONS:
             options.setdefault(row["section"], {})[row["option"]] = row["value"]
     return options
 
 
-def part(config: Mapping[str, Any], section: str | None, option: str | None) -> dict[str, Any]:
+def select_options(
+    config: Mapping[str, Any], section: str | None, option: str | None
+) -> dict[str, Any]:
     """Return the whole configuration, one section or one option.
 
     Raises:
@@ -136,7 +140,7 @@ async def store(db: Connection, vault: Vault, domain_id: str, options: Options) 
     for section, values in options.items():
         for option, value in values.items():
             stored = value
-            if (section, option) in SECRET:
+            if (section, option) in SECRET_OPTIONS:
                 ciphertext = vault.encrypt(f"{domain_id}/{section}/{option}", str(value))
                 stored = base64.b64encode(ciphertext).decode()
             await remove(db, domain_id, section, option)

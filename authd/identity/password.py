@@ -35,7 +35,7 @@ class Hasher:
         self._env = env
         self._known_addresses = known_addresses
         self._argon2 = argon2.PasswordHasher(PASSES, MEMORY_KIB, 1, type=Type.ID)
-        self._dummy = ""
+        self._dummy_hash = ""
         self._queue = FairQueue(WORKERS)
         self._in_progress: dict[tuple[LoginSource, str, str | None], asyncio.Task[bool]] = {}
         self.verified = 0  # Number of verifications, each of which takes the same time.
@@ -82,9 +82,9 @@ class Hasher:
     async def _verify(self, source: LoginSource, password: str, stored: str | None) -> bool:
         self.verified += 1
         async with self._queue.slot(source, familiar=source in self._known_addresses):
-            if not self._dummy:
-                self._dummy = await self.hash_now("")
-            expected_hash = self._dummy if stored is None else stored
+            if not self._dummy_hash:
+                self._dummy_hash = await self.hash_now("")
+            expected_hash = self._dummy_hash if stored is None else stored
             matches = await self._env.offload(lambda: self._verify_now(password, expected_hash))
         return matches and stored is not None
 

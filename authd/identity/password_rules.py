@@ -38,12 +38,12 @@ def expires_us(
     return now_us + settings.password_expires_days * DAY_US
 
 
-def expired(options: dict[str, Any], until_us: int | None, now_us: int) -> bool:
+def is_expired(options: dict[str, Any], until_us: int | None, now_us: int) -> bool:
     """Return True if a password has expired. Its user may still change it."""
     return until_us is not None and until_us <= now_us and not options.get("ignore_password_expiry")
 
 
-def locked(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
+def is_locked(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
     """Return True if the user is locked out after too many recent failures."""
     if not settings.lockout_failure_attempts:
         return False
@@ -54,7 +54,7 @@ def locked(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
     return bool(now_us < user["failed_us"] + settings.lockout_duration_s * SECOND_US)
 
 
-def failures_after(settings: Settings, user: dict[str, Any], now_us: int) -> int:
+def next_failure_count(settings: Settings, user: dict[str, Any], now_us: int) -> int:
     """Return the failure count after one more, restarting after an expired lockout."""
     lockout_expired = now_us >= user["failed_us"] + settings.lockout_duration_s * SECOND_US
     if user["failed_count"] >= settings.lockout_failure_attempts and lockout_expired:
@@ -62,7 +62,7 @@ def failures_after(settings: Settings, user: dict[str, Any], now_us: int) -> int
     return int(user["failed_count"]) + 1
 
 
-def inactive(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
+def is_inactive(settings: Settings, user: dict[str, Any], now_us: int) -> bool:
     """Return True if the user counts as disabled because of inactivity."""
     days = settings.disable_user_account_days_inactive
     if not days or user["options"].get("ignore_user_inactivity"):

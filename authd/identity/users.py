@@ -56,14 +56,14 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
         await passcodes.reset_failures(db, old["id"])
     await rows.update(db, TABLE, old["id"], changes)
     if changes.get("enabled") is False and old["enabled"]:
-        await trusts.revoke_of_user(db, old["id"], now_us)
+        await trusts.revoke_for_user(db, old["id"], now_us)
 
 
 async def delete(db: Connection, row: Row, now_us: int) -> None:
     """Delete a user with their grants and trusts, and revoke their tokens."""
     grants = assignment.assignment
     await rows.delete(db, grants, grants.c.actor == "user", grants.c.actor_id == row["id"])
-    await trusts.delete_of_user(db, row["id"], now_us)
+    await trusts.delete_for_user(db, row["id"], now_us)
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await revocations.add(db, USER, row["id"], now_us)
 
@@ -82,7 +82,9 @@ async def with_expiry(db: Connection, user_rows: list[Row]) -> list[Row]:
     statement = sa.select(PASSWORDS.c.user_id, PASSWORDS.c.expires_us).where(
         PASSWORDS.c.id.in_(newest)
     )
-    expiry_by_user = {row["user_id"]: row["expires_us"] for row in await rows.fetch_all(db, statement)}
+    expiry_by_user = {
+        row["user_id"]: row["expires_us"] for row in await rows.fetch_all(db, statement)
+    }
     return [{**row, "expires_us": expiry_by_user.get(row["id"])} for row in user_rows]
 
 
@@ -112,14 +114,14 @@ async def set_password(
             "self_service": self_service,
         },
     )
-    for old in (await passwords(db, user_id))[max(1, kept) :]:
+    for old in (await password_history(db, user_id))[max(1, kept) :]:
         await rows.delete(db, PASSWORDS, PASSWORDS.c.id == old["id"])
     if not self_service:
         await rows.update(db, TABLE, user_id, {"failed_count": 0})
-    await trusts.revoke_of_user(db, user_id, now_us)
+    await trusts.revoke_for_user(db, user_id, now_us)
 
 
-async def passwords(db: Connection, user_id: str) -> list[Row]:
+async def password_history(db: Connection, user_id: str) -> list[Row]:
     """Return a user's password history, newest first."""
     statement = sa.select(PASSWORDS).where(PASSWORDS.c.user_id == user_id)
     return await rows.fetch_all(db, statement.order_by(PASSWORDS.c.id.desc()))

@@ -13,13 +13,13 @@ from typing import NamedTuple
 from core.sql.rows import Row
 
 SOURCES_MAX = 10_000
-HALF_BITS = 64
+IPV6_PREFIX_BITS = 64
 
 
 class LoginSource(NamedTuple):
     """The origin of a login attempt: the client address and the user or credential name."""
 
-    source: str
+    address: str
     name: str
 
 
@@ -31,7 +31,7 @@ def login_source_of(address: str, name: str) -> LoginSource:
     if ":" not in address:
         return LoginSource(address, name)
     ipv6_address = IPv6Address(address.partition("%")[0])
-    prefix = IPv6Network((int(ipv6_address), HALF_BITS), strict=False)
+    prefix = IPv6Network((int(ipv6_address), IPV6_PREFIX_BITS), strict=False)
     return LoginSource(str(ipv6_address.ipv4_mapped or prefix), name)
 
 

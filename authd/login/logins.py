@@ -22,7 +22,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 
-async def check(
+async def check_password(
     service: Service,
     user: Row | None,
     password: str,
@@ -47,13 +47,15 @@ async def check(
     # Key by user ID, regardless of the name that the client used.
     user_source = source._replace(name=user["id"]) if user else source
     address_failures = service.known_addresses.failures(user_source)
-    matches = await _record_attempt(service, user if stored else None, address_failures, fits=matches)
+    matches = await _record_attempt(
+        service, user if stored else None, address_failures, fits=matches
+    )
     if not matches or user is None or stored is None:
         raise unauthorized()
     service.known_addresses.record_success(source)
     service.known_addresses.record_success(user_source)
     now_us = service.now_us()
-    if not expired_too and password_rules.expired(user["options"], stored["expires_us"], now_us):
+    if not expired_too and password_rules.is_expired(user["options"], stored["expires_us"], now_us):
         raise unauthorized(
             f"The password is expired and needs to be changed for user: {user['id']}."
         )
@@ -69,21 +71,23 @@ async def _record_attempt(
     has logged in from this address before, the address's separate failure count is updated too.
     """
     settings, now_us = service.settings, service.now_us()
-    if user is not None and password_rules.inactive(settings, user, now_us):
+    if user is not None and password_rules.is_inactive(settings, user, now_us):
         user, fits = None, False
     if settings.lockout_failure_attempts:
         async with service.database.write() as db:
             # Read again, because concurrent attempts may have changed the count.
             current = await rows.by_id(db, users.TABLE, user["id"]) if user else None
-            exempt = current is not None and _open_here(settings, current, address_failures, now_us)
+            exempt = current is not None and _is_exempt_from_lockout(
+                settings, current, address_failures, now_us
+            )
             if address_failures is not None and current is not None and not fits:
                 address_state = {**current, **address_failures}
-                count = password_rules.failures_after(settings, address_state, now_us)
+                count = password_rules.next_failure_count(settings, address_state, now_us)
                 address_failures.update(failed_count=count, failed_us=now_us)
-            if current is None or password_rules.locked(settings, current, now_us):
+            if current is None or password_rules.is_locked(settings, current, now_us):
                 await _dummy_write(db)
                 return fits and exempt
-            count = 0 if fits else password_rules.failures_after(settings, current, now_us)
+            count = 0 if fits else password_rules.next_failure_count(settings, current, now_us)
             if count != current["failed_count"] or not fits:
                 await rows.update(
                     db, users.TABLE, current["id"], {"failed_count": count, "failed_us": now_us}
@@ -93,16 +97,20 @@ async def _record_attempt(
     return fits
 
 
-def _open_here(settings: Settings, user: Row, address_failures: Row | None, now_us: int) -> bool:
+def _is_exempt_from_lockout(
+    settings: Settings, user: Row, address_failures: Row | None, now_us: int
+) -> bool:
     """Return True if a known address exempts the user from the account lockout."""
-    return address_failures is not None and not password_rules.locked(
+    return address_failures is not None and not password_rules.is_locked(
         settings, {**user, **address_failures}, now_us
     )
 
 
 async def _dummy_write(db: Connection) -> None:
     """Perform a no-op write that takes as long as recording a failure."""
-    no_op_update = sa.update(project).where(project.c.id == DEFAULT).values(enabled=project.c.enabled)
+    no_op_update = (
+        sa.update(project).where(project.c.id == DEFAULT).values(enabled=project.c.enabled)
+    )
     await db.execute(no_op_update)
 
 

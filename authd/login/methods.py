@@ -14,7 +14,7 @@ from authd.identity import users
 from authd.login import logins, mfa_rules, passcodes
 from authd.login.auth_result import AuthResult
 from authd.login.known_addresses import login_source_of
-from authd.login.scope import Name, name_of
+from authd.login.scope import EntityRef, parse_reference
 from authd.resource import domains
 from authd.service import Service
 from authd.tables import application_credential as application_credential_tables
@@ -31,17 +31,17 @@ PASSWORD_CHARS_MAX = 4096
 APPLICATION_CREDENTIALS = application_credential_tables.application_credential
 
 
-class Attempt(NamedTuple):
+class LoginAttempt(NamedTuple):
     """The context of a login: the client address and the results of earlier methods."""
 
-    source: str
-    before: AuthResult | None = None
+    address: str
+    previous: AuthResult | None = None
 
 
-Method = Callable[[Service, dict[str, Any], Attempt], Awaitable[AuthResult]]
+Method = Callable[[Service, dict[str, Any], LoginAttempt], Awaitable[AuthResult]]
 
 
-async def find_user(db: Connection, name: Name) -> Row | None:
+async def find_user(db: Connection, name: EntityRef) -> Row | None:
     """Return the named user, or None unless the user and their domain are enabled."""
     if name.id:
         row = await rows.by_id(db, users.TABLE, name.id)
@@ -57,7 +57,7 @@ async def find_user(db: Connection, name: Name) -> Row | None:
     return row if domain is not None and domain["enabled"] else None
 
 
-async def password(service: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
+async def password(service: Service, payload: dict[str, Any], attempt: LoginAttempt) -> AuthResult:
     """Authenticate with a password.
 
     The payload is `{"user": {"id" | "name" + "domain", "password"}}`.
@@ -67,18 +67,18 @@ async def password(service: Service, payload: dict[str, Any], attempt: Attempt) 
         raise bad_request("Expecting to find user.password in password.")
     if len(user["password"]) > PASSWORD_CHARS_MAX:
         raise unauthorized()
-    name = name_of(user, "password.user")
-    source = login_source_of(attempt.source, "/".join(name))
+    name = parse_reference(user, "password.user")
+    source = login_source_of(attempt.address, "/".join(name))
     service.hasher.check_capacity(source)
     read_us = service.now_us()
     async with service.database.read() as db:
         row = await find_user(db, name)
-    await logins.check(service, row, user["password"], source)
+    await logins.check_password(service, row, user["password"], source)
     assert row is not None
     return AuthResult(row, ("password",), read_us=read_us)
 
 
-async def token(service: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
+async def token(service: Service, payload: dict[str, Any], attempt: LoginAttempt) -> AuthResult:
     """Authenticate with an existing token, given as `{"id": "<token>"}`.
 
     The new token never outlives the old one or exceeds its delegation.
@@ -103,7 +103,7 @@ async def token(service: Service, payload: dict[str, Any], attempt: Attempt) -> 
 async def result_for_identity(service: Service, identity: Identity) -> AuthResult:
     """Return the AuthResult for a verified token or receipt, or raise a 401 Fault."""
     async with service.database.read() as db:
-        row = await find_user(db, Name(id=identity.user_id))
+        row = await find_user(db, EntityRef(id=identity.user_id))
         credential = None
         if identity.application_credential_id:
             credential = await rows.by_id(
@@ -125,7 +125,7 @@ async def result_for_identity(service: Service, identity: Identity) -> AuthResul
     )
 
 
-async def totp(service: Service, payload: dict[str, Any], attempt: Attempt) -> AuthResult:
+async def totp(service: Service, payload: dict[str, Any], attempt: LoginAttempt) -> AuthResult:
     """Authenticate with a TOTP passcode (see `authd.login.passcodes`).
 
     The payload is `{"user": {"id" | "name" + "domain", "passcode"}}`. The passcode is checked only
@@ -135,10 +135,10 @@ async def totp(service: Service, payload: dict[str, Any], attempt: Attempt) -> A
     user = payload.get("user")
     if not isinstance(user, dict) or not isinstance(user.get("passcode"), str):
         raise bad_request("Expecting to find user.passcode in totp.")
-    name = name_of(user, "totp.user")
+    name = parse_reference(user, "totp.user")
     async with service.database.read() as db:
         row = await find_user(db, name)
-    if row is None or not _is_totp_allowed(row, attempt.before):
+    if row is None or not _is_totp_allowed(row, attempt.previous):
         raise unauthorized()
     async with service.database.write() as db:
         totp_credentials = await credentials.list_for_user(db, service.vault, row["id"], "totp")
@@ -159,7 +159,7 @@ def _is_totp_allowed(user: Row, previous: AuthResult | None) -> bool:
 
 
 async def application_credential(
-    service: Service, payload: dict[str, Any], attempt: Attempt
+    service: Service, payload: dict[str, Any], attempt: LoginAttempt
 ) -> AuthResult:
     """Authenticate with an application credential.
 
@@ -170,12 +170,12 @@ async def application_credential(
         raise bad_request("Expecting to find secret in application_credential.")
     if len(secret) > PASSWORD_CHARS_MAX:
         raise unauthorized()
-    source = login_source_of(attempt.source, _parse_reference(payload))
+    source = login_source_of(attempt.address, _credential_reference(payload))
     service.hasher.check_capacity(source)
     read_us = service.now_us()
     async with service.database.read() as db:
         credential = await _find_application_credential(db, payload)
-        row = await find_user(db, Name(id=credential["user_id"])) if credential else None
+        row = await find_user(db, EntityRef(id=credential["user_id"])) if credential else None
     matches = await service.hasher.verify(
         secret, credential["hash"] if credential else None, source
     )
@@ -189,20 +189,22 @@ async def application_credential(
     return AuthResult(row, methods, expires_us, application_credential=credential, read_us=read_us)
 
 
-def _parse_reference(payload: dict[str, Any]) -> str:
+def _credential_reference(payload: dict[str, Any]) -> str:
     """Return the ID or qualified name that the payload uses, or raise a 400 Fault."""
     if payload.get("id") is not None:
-        return name_of(payload, "application_credential").id
+        return parse_reference(payload, "application_credential").id
     if not isinstance(payload.get("name"), str):
         raise bad_request("Expecting to find id or name in application_credential.")
-    return "/".join((*name_of(payload.get("user"), "application_credential.user"), payload["name"]))
+    return "/".join(
+        (*parse_reference(payload.get("user"), "application_credential.user"), payload["name"])
+    )
 
 
 async def _find_application_credential(db: Connection, payload: dict[str, Any]) -> Row | None:
     if payload.get("id") is not None:
-        name = name_of(payload, "application_credential")
+        name = parse_reference(payload, "application_credential")
         return await rows.by_id(db, APPLICATION_CREDENTIALS, name.id)
-    user = await find_user(db, name_of(payload.get("user"), "application_credential.user"))
+    user = await find_user(db, parse_reference(payload.get("user"), "application_credential.user"))
     if user is None:
         return None
     matches = await rows.filter_by(

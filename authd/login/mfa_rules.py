@@ -31,7 +31,7 @@ def satisfies_any_rule(rules: Collection[frozenset[str]], passed_methods: Collec
     return not rules or any(rule.issubset(passed_methods) for rule in rules)
 
 
-def satisfied(options: Mapping[str, Any], passed_methods: Collection[str]) -> bool:
+def is_satisfied(options: Mapping[str, Any], passed_methods: Collection[str]) -> bool:
     """Return True if a login satisfies the user's MFA options.
 
     A signature always does, because its key was issued after a complete login.
@@ -41,6 +41,6 @@ def satisfied(options: Mapping[str, Any], passed_methods: Collection[str]) -> bo
     )
 
 
-def missing(rules: Collection[frozenset[str]]) -> list[list[str]]:
+def format_rules(rules: Collection[frozenset[str]]) -> list[list[str]]:
     """Return the required method combinations in the format of a receipt."""
     return sorted(sorted(rule) for rule in rules)

@@ -21,7 +21,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = passcode
-TRIES = 5
+FAILURES_BEFORE_WAIT = 5
 WAIT_US = 300_000_000
 WAIT_US_MAX = 3_600_000_000
 DOUBLINGS_MAX = 10
@@ -29,10 +29,12 @@ DOUBLINGS_MAX = 10
 
 def blocked_until_us(record: Row) -> int:
     """Return the time until which the user's codes are rejected, or 0 if not blocked."""
-    excess_failures = int(record["failed_count"]) - TRIES
+    excess_failures = int(record["failed_count"]) - FAILURES_BEFORE_WAIT
     if excess_failures < 0:
         return 0
-    return int(record["failed_us"]) + min(WAIT_US << min(excess_failures, DOUBLINGS_MAX), WAIT_US_MAX)
+    return int(record["failed_us"]) + min(
+        WAIT_US << min(excess_failures, DOUBLINGS_MAX), WAIT_US_MAX
+    )
 
 
 async def consume(

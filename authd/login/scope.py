@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from core.api.fault import bad_request
 
 
-class Name(NamedTuple):
+class EntityRef(NamedTuple):
     """A reference by ID, or by name within a domain that is given by ID or name."""
 
     id: str = ""
@@ -23,10 +23,10 @@ class Scope(NamedTuple):
     """
 
     kind: str = ""
-    name: Name = Name()
+    name: EntityRef = EntityRef()
 
 
-def name_of(reference: Any, where: str, *, with_domain: bool = True) -> Name:
+def parse_reference(reference: Any, where: str, *, with_domain: bool = True) -> EntityRef:
     """Parse a reference of the form `{"id"}` or `{"name", "domain"}`.
 
     The domain is `{"id"}` or `{"name"}`.
@@ -41,18 +41,18 @@ def name_of(reference: Any, where: str, *, with_domain: bool = True) -> Name:
         if value is not None and (not isinstance(value, str) or not value):
             raise bad_request(f"Expecting to find a string that is not empty in {where}.")
     if entity_id is not None:
-        return Name(id=entity_id)
+        return EntityRef(id=entity_id)
     if name is None:
         raise bad_request(f"Expecting to find id or name in {where}.")
     if not with_domain:
-        return Name(name=name)
+        return EntityRef(name=name)
     if "domain" not in reference:
         raise bad_request(f"Expecting to find domain in {where}.")
-    domain = name_of(reference["domain"], f"{where}.domain", with_domain=False)
-    return Name(name=name, domain_id=domain.id, domain_name=domain.name)
+    domain = parse_reference(reference["domain"], f"{where}.domain", with_domain=False)
+    return EntityRef(name=name, domain_id=domain.id, domain_name=domain.name)
 
 
-def scope_of(value: Any) -> Scope:
+def parse_scope(value: Any) -> Scope:
     """Parse the `scope` of an `auth` object, or raise a 400 Fault."""
     if value is None:
         return Scope()
@@ -78,5 +78,7 @@ def scope_of(value: Any) -> Scope:
             raise bad_request("Expecting to find {'all': true} in scope.system.")
         return Scope("system")
     if kind == "OS-TRUST:trust":
-        return Scope("trust", name_of(value[kind], "scope.OS-TRUST:trust", with_domain=False))
-    return Scope(kind, name_of(value[kind], f"scope.{kind}", with_domain=kind == "project"))
+        return Scope(
+            "trust", parse_reference(value[kind], "scope.OS-TRUST:trust", with_domain=False)
+        )
+    return Scope(kind, parse_reference(value[kind], f"scope.{kind}", with_domain=kind == "project"))

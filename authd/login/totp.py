@@ -20,7 +20,7 @@ def passcode(secret: bytes, counter: int) -> str:
     return f"{number % 10**DIGITS:0{DIGITS}}"
 
 
-def secret_of(text: str) -> bytes | None:
+def decode_secret(text: str) -> bytes | None:
     """Decode a base32 secret with any padding, or return None if it is invalid."""
     text = text.strip().replace(" ", "").upper().rstrip("=")
     try:
@@ -34,7 +34,7 @@ def matching_window(secrets: Iterable[str], code: str, now_s: int) -> int | None
     now = now_s // STEP_S
     window: int | None = None
     for text in secrets:
-        secret = secret_of(text)
+        secret = decode_secret(text)
         if secret is None:
             continue
         for counter in range(now - PREVIOUS_WINDOWS, now + 1):

@@ -170,7 +170,9 @@ async def check(db: Connection, limit_id: str, model: str) -> None:
         limit_models.check_domain(model, row["resource_limit"], project_limits)
         return
     domain_limits = [
-        other["resource_limit"] for other in same_resource if other["domain_id"] == row["project_domain_id"]
+        other["resource_limit"]
+        for other in same_resource
+        if other["domain_id"] == row["project_domain_id"]
     ]
     registered = await get_registered(db, row["registered_limit_id"])
     bound = domain_limits[0] if domain_limits else registered["default_limit"]

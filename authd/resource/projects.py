@@ -120,10 +120,10 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
         )
     grants = assignment.assignment
     await rows.delete(db, grants, grants.c.target == "project", grants.c.target_id == row["id"])
-    await credentials.delete_of_project(db, row["id"])
+    await credentials.delete_for_project(db, row["id"])
     await limits.delete_for_owner(db, row["id"])
-    await trusts.delete_of_project(db, row["id"], now_us)
-    await members.delete_of_project(db, row["id"], now_us)
+    await trusts.delete_for_project(db, row["id"], now_us)
+    await members.delete_for_project(db, row["id"], now_us)
     users = user.user
     await db.execute(
         sa.update(users)

@@ -7,7 +7,7 @@ import msgspec
 from authd.accounts import numbers, principals
 from authd.credential.access_keys import get_key_holder
 from authd.login import methods
-from authd.login.scope import Name, Scope
+from authd.login.scope import EntityRef, Scope
 from authd.resource import projects
 from authd.resource.domains import DEFAULT
 from authd.service import Service
@@ -25,14 +25,14 @@ class Lookups:
     def __init__(self, service: Service) -> None:
         self._service = service
 
-    def table(self) -> dict[int, Lookup]:
+    def handlers(self) -> dict[int, Lookup]:
         """Return the handlers by operation code."""
         return {
             wire.LOGIN: self.login,
             wire.ACCESS_KEY: self.access_key,
             wire.ACCESS_RULES: self.access_rules,
             wire.PROJECT: self.project,
-            wire.PEOPLE: self.resolve_principals,
+            wire.PRINCIPALS: self.resolve_principals,
         }
 
     async def access_key(self, head: bytes) -> wire.KeyReply | None:
@@ -64,11 +64,11 @@ class Lookups:
                 number = await numbers.ensure_number(db, service.env, project_id)
         return wire.ProjectReply(row["domain_id"] or row["id"], number)
 
-    async def resolve_principals(self, head: bytes) -> wire.PeopleReply:
+    async def resolve_principals(self, head: bytes) -> wire.PrincipalsReply:
         """Resolve the principals that a policy names to IDs."""
-        call = msgspec.msgpack.decode(head, type=wire.PeopleCall)
+        call = msgspec.msgpack.decode(head, type=wire.PrincipalsCall)
         async with self._service.database.read() as db:
-            return wire.PeopleReply(await principals.resolve_ids(db, call.named))
+            return wire.PrincipalsReply(await principals.resolve_ids(db, call.named))
 
     async def login(self, head: bytes) -> wire.LoginReply:
         """Log in as `project:user` in the default domain, or raise a 401 Fault.
@@ -81,13 +81,13 @@ class Lookups:
         if not user:
             raise unauthorized()
         try:
-            attempt = methods.Attempt(call.source)
+            attempt = methods.LoginAttempt(call.source)
             auth_result = await methods.password(self._service, {"user": user_ref}, attempt)
         except Fault as fault:
             if fault.status == 429:
                 raise Unavailable("Busy", fault.message) from None
             raise
-        scope = Scope("project", Name(name=project, domain_id=DEFAULT)) if colon else Scope()
+        scope = Scope("project", EntityRef(name=project, domain_id=DEFAULT)) if colon else Scope()
         async with self._service.database.read() as db:
             identity = await tokens.identity_for(self._service, db, auth_result, scope)
         if not identity.project_id:

@@ -21,7 +21,7 @@ from core.rpc.link import FrameHandler, FrameServer, ServerConnection
 
 log = logging.getLogger("ringstack.authd")
 
-POLL_EVERY_S = 0.5
+POLL_INTERVAL_S = 0.5
 
 Lookup = Callable[[bytes], Awaitable[msgspec.Struct | None]]
 
@@ -33,18 +33,18 @@ class RevocationFeed:
         self._service = service
         self._lookups = lookups
         # Additional handlers on this socket, by operation code.
-        self.others: dict[int, FrameHandler] = {}
+        self.extra_handlers: dict[int, FrameHandler] = {}
         self._server = FrameServer(service.env, key, self._handle)
         self._new_events = asyncio.Event()
         self._last_announced = 0  # Number of the last revocation announced to waiters.
         self._tasks: set[asyncio.Task[None]] = set()
-        service.database.committed.append(self._committed)
+        service.database.commit_hooks.append(self._on_commit)
 
     async def listen(self, address: str) -> None:
         """Start serving at an address."""
         await self._server.listen(address)
         if not self._service.database.sqlite:
-            self._start(self._watch())
+            self._spawn(self._poll_database())
 
     def close(self) -> None:
         """Stop serving."""
@@ -52,30 +52,30 @@ class RevocationFeed:
         for task in self._tasks:
             task.cancel()
 
-    async def _committed(self) -> None:
+    async def _on_commit(self) -> None:
         """Wake the waiting followers if the commit added revocations, which is rare."""
         if self._service.revoked.last != self._last_announced:
             self._last_announced = self._service.revoked.last
             wakeup, self._new_events = self._new_events, asyncio.Event()
             wakeup.set()
 
-    async def _watch(self) -> None:
+    async def _poll_database(self) -> None:
         while True:
-            await asyncio.sleep(POLL_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             try:
-                await revocations.follow(self._service.database, self._service.revoked)
+                await revocations.load_new(self._service.database, self._service.revoked)
             except Unavailable:  # The error has already been logged.
                 continue
-            await self._committed()
+            await self._on_commit()
 
     def _handle(self, connection: ServerConnection, frame: Frame) -> None:
-        handler = self.others.get(frame.operation)
+        handler = self.extra_handlers.get(frame.operation)
         if handler is not None:
             handler(connection, frame)
             return
-        self._start(self._dispatch(connection, frame))
+        self._spawn(self._dispatch(connection, frame))
 
-    def _start(self, coroutine: Awaitable[None]) -> None:
+    def _spawn(self, coroutine: Awaitable[None]) -> None:
         task = asyncio.ensure_future(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -109,10 +109,10 @@ class RevocationFeed:
         while True:
             wakeup = self._new_events
             async with self._service.database.read() as db:
-                new_events = await revocations.after(db, call.after)
+                new_events = await revocations.list_after(db, call.after)
             remaining_s = deadline - loop.time()
             if new_events or remaining_s <= 0:
-                synced = len(new_events) < revocations.BATCH
+                synced = len(new_events) < revocations.BATCH_SIZE
                 events = tuple((e.number, e.kind, e.key, e.until_us) for e in new_events)
                 return wire.EventsReply(events, synced)
             try:

@@ -20,14 +20,14 @@ from core.auth.revocation import (
 from core.sql import rows
 from core.sql.database import Connection, Database
 
-BATCH = 1000
+BATCH_SIZE = 1000
 PER_PARENT_MAX = 1000  # Every service holds each revocation in memory for a day.
 Mark = tuple[str, str]  # The (kind, key) of a revocation; see core/auth/revocation.py.
-AFTER = (  # Runs after each transaction.
+SELECT_AFTER = (  # Runs after each transaction.
     sa.select(*(revocation.c[name] for name in Revocation._fields))
     .where(revocation.c.number > sa.bindparam("after"))
     .order_by(revocation.c.number)
-    .limit(BATCH)
+    .limit(BATCH_SIZE)
 )
 
 
@@ -64,20 +64,20 @@ def parent_mark_of(identity: Identity) -> Mark:
     return USER, identity.user_id
 
 
-async def after(db: Connection, number: int) -> list[Revocation]:
-    """Return up to `BATCH` events after event `number`, oldest first."""
-    event_rows = await rows.fetch_all(db, AFTER, {"after": number})
+async def list_after(db: Connection, number: int) -> list[Revocation]:
+    """Return up to `BATCH_SIZE` events after event `number`, oldest first."""
+    event_rows = await rows.fetch_all(db, SELECT_AFTER, {"after": number})
     return [Revocation(**row) for row in event_rows]
 
 
-async def follow(database: Database, revoked: RevocationList) -> None:
+async def load_new(database: Database, revoked: RevocationList) -> None:
     """Apply all revocations written since the last call to `revoked`."""
     while True:
         async with database.read() as db:
-            events = await after(db, revoked.last)
+            events = await list_after(db, revoked.last)
         for event in events:
             revoked.add(event)
-        if len(events) < BATCH:
+        if len(events) < BATCH_SIZE:
             return
 
 

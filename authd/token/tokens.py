@@ -12,7 +12,7 @@ from authd.credential import application_credentials
 from authd.identity import users
 from authd.login import mfa_rules
 from authd.login.auth_result import AuthResult
-from authd.login.scope import Name, Scope
+from authd.login.scope import EntityRef, Scope
 from authd.resource import domains, projects
 from authd.service import TOKEN_LIFETIME_S, Service
 from authd.tables.application_credential import (
@@ -24,7 +24,7 @@ from authd.tables.trust import trust, trust_role
 from authd.times import format_optional_time, format_time
 from core.api.fault import forbidden, not_found, unauthorized
 from core.auth.identity import Identity
-from core.auth.token import NONCE_BYTES, audit_text, seal
+from core.auth.token import NONCE_BYTES, audit_text, encrypt_identity
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -39,7 +39,7 @@ async def identity_for(
         Fault: The user has no role on the scope or lacks a required factor (401), or a trust is
             unusable (403).
     """
-    if not mfa_rules.satisfied(auth_result.user["options"], auth_result.methods):
+    if not mfa_rules.is_satisfied(auth_result.user["options"], auth_result.methods):
         raise unauthorized()
     now_us = service.now_us()
     expires_us = now_us + TOKEN_LIFETIME_S * 1_000_000
@@ -49,13 +49,13 @@ async def identity_for(
     if auth_result.chain_id:
         audit_ids.append(auth_result.chain_id)
     if auth_result.application_credential is not None:
-        target = await _application_target(db, auth_result.application_credential, scope)
+        target = await _application_credential_scope(db, auth_result.application_credential, scope)
     elif auth_result.trust is not None:
-        target = await _trust_target(db, auth_result.trust)
+        target = await _trust_scope(db, auth_result.trust)
         trust_expires_us = auth_result.trust["expires_us"]
         expires_us = expires_us if trust_expires_us is None else min(expires_us, trust_expires_us)
     else:
-        target = await _target(db, auth_result, scope)
+        target = await _requested_scope(db, auth_result, scope)
     attributes = {
         "user_id": auth_result.user["id"],
         "user_name": auth_result.user["name"],
@@ -70,13 +70,15 @@ async def identity_for(
     return Identity(**{**attributes, **target})
 
 
-async def _application_target(db: Connection, credential: Row, scope: Scope) -> dict[str, Any]:
+async def _application_credential_scope(
+    db: Connection, credential: Row, scope: Scope
+) -> dict[str, Any]:
     """Return an application credential's project and the roles its user still has."""
     project_id = credential["project_id"]
     if scope.kind and (scope.kind, scope.name.id) != ("project", project_id):
         raise unauthorized("Application credentials cannot request a scope.")
-    project = await _project(db, Scope("project", Name(id=project_id)))
-    user_roles = await grants.effective(db, credential["user_id"], "project", project_id)
+    project = await _get_enabled_project(db, Scope("project", EntityRef(id=project_id)))
+    user_roles = await grants.effective_roles(db, credential["user_id"], "project", project_id)
     link = application_credential_role
     link_rows = await rows.fetch_all(
         db, sa.select(link.c.role_id).where(link.c.credential_id == credential["id"])
@@ -93,7 +95,7 @@ async def _application_target(db: Connection, credential: Row, scope: Scope) -> 
     }
 
 
-async def _trust_target(db: Connection, trust_row: Row) -> dict[str, Any]:
+async def _trust_scope(db: Connection, trust_row: Row) -> dict[str, Any]:
     """Return a trust's project, if any, and its roles.
 
     The trustor must still have all of the roles.
@@ -109,8 +111,10 @@ async def _trust_target(db: Connection, trust_row: Row) -> dict[str, Any]:
         target["user_domain_id"] = trustor["domain_id"]
     if not trust_row["project_id"]:
         return target
-    project = await _project(db, Scope("project", Name(id=trust_row["project_id"])))
-    trustor_roles = await grants.effective(db, trustor["id"], "project", project["id"])
+    project = await _get_enabled_project(
+        db, Scope("project", EntityRef(id=trust_row["project_id"]))
+    )
+    trustor_roles = await grants.effective_roles(db, trustor["id"], "project", project["id"])
     link = trust_role
     link_rows = await rows.fetch_all(
         db, sa.select(link.c.role_id).where(link.c.trust_id == trust_row["id"])
@@ -118,7 +122,9 @@ async def _trust_target(db: Connection, trust_row: Row) -> dict[str, Any]:
     role_ids = {row["role_id"] for row in link_rows}
     if not role_ids.issubset({role["id"] for role in trustor_roles}):
         raise forbidden("The trustor no longer has the roles of the trust.")
-    delegated_roles = await grants.with_implied(db, {r["id"]: r for r in trustor_roles if r["id"] in role_ids})
+    delegated_roles = await grants.with_implied(
+        db, {r["id"]: r for r in trustor_roles if r["id"] in role_ids}
+    )
     names = tuple(role["name"] for role in delegated_roles)
     return {**target, **_project_attributes(project), "roles": names}
 
@@ -131,54 +137,61 @@ def _project_attributes(project: Row) -> dict[str, Any]:
     }
 
 
-async def _target(db: Connection, auth_result: AuthResult, scope: Scope) -> dict[str, Any]:
+async def _requested_scope(db: Connection, auth_result: AuthResult, scope: Scope) -> dict[str, Any]:
     """Return the scope and roles as Identity attributes."""
     if scope.kind == "":
-        return await _default_target(db, auth_result)
+        return await _default_scope(db, auth_result)
     if scope.kind == "project":
-        project = await _project(db, scope)
-        role_names = await _roles(db, auth_result, "project", project["id"])
+        project = await _get_enabled_project(db, scope)
+        role_names = await _require_role_names(db, auth_result, "project", project["id"])
         return {**_project_attributes(project), "roles": role_names}
     if scope.kind == "domain":
-        domain = await _domain(db, scope.name.id, scope.name.name)
+        domain = await _get_enabled_domain(db, scope.name.id, scope.name.name)
         return {
             "domain_id": domain["id"],
-            "roles": await _roles(db, auth_result, "domain", domain["id"]),
+            "roles": await _require_role_names(db, auth_result, "domain", domain["id"]),
         }
     if scope.kind == "system":
-        return {"system": True, "roles": await _roles(db, auth_result, "system", "system")}
+        return {
+            "system": True,
+            "roles": await _require_role_names(db, auth_result, "system", "system"),
+        }
     return {}
 
 
-async def _default_target(db: Connection, auth_result: AuthResult) -> dict[str, Any]:
+async def _default_scope(db: Connection, auth_result: AuthResult) -> dict[str, Any]:
     """Return the attributes of the user's default project, or {} if it is unusable."""
     user = auth_result.user
     project_id = user["default_project_id"]
     project = await rows.by_id(db, projects.TABLE, project_id) if project_id else None
     if project is None or not project["enabled"]:
         return {}
-    role_rows = await grants.effective(
-        db, user["id"], "project", project["id"], group_ids=_groups(auth_result)
+    role_rows = await grants.effective_roles(
+        db, user["id"], "project", project["id"], group_ids=_federated_group_ids(auth_result)
     )
     if not role_rows:
         return {}
     return {**_project_attributes(project), "roles": tuple(role["name"] for role in role_rows)}
 
 
-def _groups(auth_result: AuthResult) -> tuple[str, ...]:
+def _federated_group_ids(auth_result: AuthResult) -> tuple[str, ...]:
     """Return the federated group IDs of an authentication result."""
     return auth_result.federation[2] if auth_result.federation else ()
 
 
-async def _roles(db: Connection, auth_result: AuthResult, target: str, target_id: str) -> tuple[str, ...]:
+async def _require_role_names(
+    db: Connection, auth_result: AuthResult, target: str, target_id: str
+) -> tuple[str, ...]:
     user = auth_result.user
-    role_rows = await grants.effective(db, user["id"], target, target_id, group_ids=_groups(auth_result))
+    role_rows = await grants.effective_roles(
+        db, user["id"], target, target_id, group_ids=_federated_group_ids(auth_result)
+    )
     if not role_rows:
         raise unauthorized(f"User {user['id']} has no access to the requested {target}.")
     return tuple(role["name"] for role in role_rows)
 
 
-async def _domain(db: Connection, domain_id: str, name: str) -> Row:
+async def _get_enabled_domain(db: Connection, domain_id: str, name: str) -> Row:
     if domain_id:
         row = await rows.by_id(db, domains.TABLE, domain_id)
     else:
@@ -188,17 +201,17 @@ async def _domain(db: Connection, domain_id: str, name: str) -> Row:
     return row
 
 
-async def _project(db: Connection, scope: Scope) -> Row:
+async def _get_enabled_project(db: Connection, scope: Scope) -> Row:
     name = scope.name
     if name.id:
         row = await rows.by_id(db, projects.TABLE, name.id)
     else:
-        domain = await _domain(db, name.domain_id, name.domain_name)
+        domain = await _get_enabled_domain(db, name.domain_id, name.domain_name)
         row = await projects.get_by_name(db, domain["id"], name.name)
     if row is None or not row["enabled"]:
         raise unauthorized()
     if not row["is_domain"]:
-        await _domain(db, row["domain_id"], "")
+        await _get_enabled_domain(db, row["domain_id"], "")
     return row
 
 
@@ -206,7 +219,7 @@ def encrypt_token(service: Service, identity: Identity) -> str:
     """Encrypt an identity into a token."""
     key = service.keyring.primary
     assert key is not None
-    return seal(key, service.env.random_bytes(NONCE_BYTES), identity)
+    return encrypt_identity(key, service.env.random_bytes(NONCE_BYTES), identity)
 
 
 async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> dict[str, Any]:

@@ -35,13 +35,13 @@ class DaemonNodes:
             client.stop()
 
     def _member(self, name: str) -> Member | None:
-        return None if self._trust is None else self._trust.roster().member(name)
+        return None if self._trust is None else self._trust.membership().member(name)
 
     def node_for_host(self, host: str) -> str:
         return host if self._member(host) is not None else self._node
 
     def names(self) -> list[str]:
-        members = () if self._trust is None else self._trust.roster().members
+        members = () if self._trust is None else self._trust.membership().members
         return [member.name for member in members] or [self._node]
 
     def exports(self, node: str) -> DaemonExports:
@@ -52,7 +52,9 @@ class DaemonNodes:
             raise NotFound("NoNode", f"node {node} no longer exists")
         client = self._remote.get(member.address)
         if client is None:
-            client = DaemonExports(self._env, member.address, self._key, trust=self._trust, node=node)
+            client = DaemonExports(
+                self._env, member.address, self._key, trust=self._trust, node=node
+            )
             client.start()
             self._remote[member.address] = client
         return client

@@ -27,7 +27,7 @@ from blockd.agent.relay import Relay
 from blockd.agent.spool import Spool, SpooledDisk, resume, spool_root
 from blockd.agent.wire import OpenCall, RelayCall
 from blockd.contract import ExportInfo, ExportRow
-from blockd.nbd.export import Export, secret_of
+from blockd.nbd.export import Export, derive_secret
 from blockd.nbd.server import NbdServer
 from core.checksummed_json import with_sum
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
@@ -38,15 +38,15 @@ log = logging.getLogger("ringstack.block")
 
 NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-")
 NAME_MAX = 64
-REOPEN_S = (0.5, 1.0, 2.0, 5.0)
-CHECK_S = 1.0  # Interval between checks for failed disks.
+RESTORE_BACKOFF_S = (0.5, 1.0, 2.0, 5.0)
+CHECK_INTERVAL_S = 1.0  # Interval between checks for failed disks.
 CHECKS_PER_OWNERSHIP_QUERY = (
     # Checks between ownership queries. These disconnect idle clients; active ones are rejected
     # earlier.
     20
 )
-TRIES = 5  # Attempts to attach while other attach requests compete.
-HOLD_S = 10.0  # Maximum time that writes are held for an operation across several nodes.
+ATTACH_ATTEMPTS = 5  # Attempts to attach while other attach requests compete.
+HOLD_TIMEOUT_S = 10.0  # Maximum time that writes are held for an operation across several nodes.
 
 
 @dataclass(slots=True)
@@ -54,7 +54,7 @@ class _SharedDisk:
     """A disk and the names of the exports that use it."""
 
     disk: Disk
-    users: set[str] = field(default_factory=set)
+    export_names: set[str] = field(default_factory=set)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,9 +84,11 @@ class ExportManager:
             raise Corrupt("NoBootId", "cannot read the kernel boot ID (is /proc mounted?)")
         self._spools = spools
         exports_file = read_exports_file(path)  # The file contains only this node's exports.
-        self._calls = {call.name: call for call in exports_file.exports}
+        self._open_calls = {call.name: call for call in exports_file.exports}
         self._relay_calls = {call.name: call for call in exports_file.relays}
-        legacy_owners = {call.volume_id: f"node {node}" for call in exports_file.exports if not is_view(call)}
+        legacy_owners = {
+            call.volume_id: f"node {node}" for call in exports_file.exports if not is_view(call)
+        }
         # Releases up to 2026 used one owner name for all volumes.
         self._owners = exports_file.owners or legacy_owners
         self._relays: dict[str, Relay] = {}
@@ -111,25 +113,25 @@ class ExportManager:
         async with self._lock:
             if not is_view(call):
                 await self._close_lost(call.volume_id)
-            existing = self._calls.get(call.name)
-            if existing is not None and not is_same(existing, call):
+            existing = self._open_calls.get(call.name)
+            if existing is not None and not is_same_export(existing, call):
                 raise Conflict(
                     "ExportExists", f"export {call.name} already exists with different parameters"
                 )
             export = self._server.export(call.name)
             if export is None:
-                export = await self._begin(call, new=existing is None)
+                export = await self._record_and_serve(call, new=existing is None)
             if existing != call:
-                export.limit(call.limits)
-                self._write(calls={**self._calls, call.name: call})
+                export.set_limits(call.limits)
+                self._save_state(calls={**self._open_calls, call.name: call})
             return self._info(export)
 
-    async def _begin(self, call: OpenCall, *, new: bool) -> Export:
+    async def _record_and_serve(self, call: OpenCall, *, new: bool) -> Export:
         """Record the export durably, then serve it."""
         if not new:
             return await self._serve(call, anew=True)
         await self._volumes.describe(call.volume_id)
-        self._write(calls={**self._calls, call.name: call})
+        self._save_state(calls={**self._open_calls, call.name: call})
         try:
             return await self._serve(call, anew=True)
         except (RingstackError, OSError):
@@ -144,13 +146,13 @@ class ExportManager:
         """
         async with self._lock:
             if name in self._relay_calls:
-                await self._end_relay(name)
+                await self._close_relay(name)
             else:
-                await self._end(name)
+                await self._close_export(name)
 
-    async def _end(self, name: str) -> None:
+    async def _close_export(self, name: str) -> None:
         await self._server.remove(name)
-        call = self._calls.get(name)
+        call = self._open_calls.get(name)
         if call is not None:
             await self._release_disk(call)
             self._remove_record(call)
@@ -161,12 +163,12 @@ class ExportManager:
         Raises:
             OSError: The exports file cannot be written.
         """
-        calls = {name: other for name, other in self._calls.items() if name != call.name}
+        calls = {name: other for name, other in self._open_calls.items() if name != call.name}
         if is_view(call) or disk_key_of(call) in map(disk_key_of, calls.values()):
-            self._write(calls=calls)
+            self._save_state(calls=calls)
             return
         owners = {name: owner for name, owner in self._owners.items() if name != call.volume_id}
-        self._write(calls=calls, owners=owners)
+        self._save_state(calls=calls, owners=owners)
         self._spool(call.volume_id).remove()
 
     async def relay(self, call: RelayCall) -> ExportInfo:
@@ -177,13 +179,13 @@ class ExportManager:
         """
         check_name(call.name)
         async with self._lock:
-            if call.name in self._calls:
+            if call.name in self._open_calls:
                 raise Conflict(
                     "ExportExists", f"{call.name} is already a local export on this node"
                 )
             if self._relay_calls.get(call.name) != call:
-                await self._end_relay(call.name)
-                self._write(relays={**self._relay_calls, call.name: call})
+                await self._close_relay(call.name)
+                self._save_state(relays={**self._relay_calls, call.name: call})
             socket = self._server.socket(call.name)
             if call.name not in self._relays:
                 secret = self.secret(call.name)
@@ -194,12 +196,12 @@ class ExportManager:
                 call.name, call.host, call.port, tls=True, unix_socket=str(socket), node=self._node
             )
 
-    async def _end_relay(self, name: str) -> None:
+    async def _close_relay(self, name: str) -> None:
         relay = self._relays.pop(name, None)
         if relay is not None:
             await relay.close()
         if name in self._relay_calls:
-            self._write(
+            self._save_state(
                 relays={
                     relay_name: relay_call
                     for relay_name, relay_call in self._relay_calls.items()
@@ -211,15 +213,15 @@ class ExportManager:
         disk_key = disk_key_of(call)
         shared = self._disks.get(disk_key)
         if shared is None:
-            shared = self._disks[disk_key] = _SharedDisk(await self._disk(call, anew=anew))
-        shared.users.add(call.name)
+            shared = self._disks[disk_key] = _SharedDisk(await self._open_disk(call, anew=anew))
+        shared.export_names.add(call.name)
         try:
-            return await self._export(call, shared.disk)
+            return await self._add_export(call, shared.disk)
         except (RingstackError, OSError):
             await self._release_disk(call)
             raise
 
-    async def _export(self, call: OpenCall, shared: Disk) -> Export:
+    async def _add_export(self, call: OpenCall, shared: Disk) -> Export:
         disk: Disk = ReadOnly(shared) if call.read_only else shared
         info = await self._volumes.describe(call.volume_id)
         export = Export(
@@ -229,16 +231,16 @@ class ExportManager:
             snapshots={snapshot.id: snapshot.position for snapshot in info.snapshots},
             secret=self.secret(call.name),
         )
-        export.limit(call.limits)
+        export.set_limits(call.limits)
         await self._server.add(export)
         return export
 
-    async def _disk(self, call: OpenCall, *, anew: bool) -> Disk:
+    async def _open_disk(self, call: OpenCall, *, anew: bool) -> Disk:
         if call.snapshot_id:
             return await self._volumes.view(call.volume_id, snapshot_id=call.snapshot_id)
         if call.time_us:
             return await self._volumes.view(call.volume_id, time_us=call.time_us)
-        for _ in range(TRIES):
+        for _ in range(ATTACH_ATTEMPTS):
             try:
                 return await self._attach(call, anew=anew)
             except Overtaken as error:
@@ -267,10 +269,12 @@ class ExportManager:
                 raise Unavailable("Late", f"volume {volume_id} has a newer attachment")
             spool.remove()  # Discard the previous attachment's spool and exports.
             others = [
-                other for other in self._calls.values() if disk_key_of(other) != disk_key_of(call)
+                other
+                for other in self._open_calls.values()
+                if disk_key_of(other) != disk_key_of(call)
             ]
             name = f"node {self._node} after {info.writer}"
-            self._write(
+            self._save_state(
                 calls={export_call.name: export_call for export_call in [*others, call]},
                 owners={**self._owners, volume_id: name},
             )
@@ -289,8 +293,8 @@ class ExportManager:
         shared = self._disks.get(disk_key)
         if shared is None:
             return
-        shared.users.discard(call.name)
-        if not shared.users:
+        shared.export_names.discard(call.name)
+        if not shared.export_names:
             del self._disks[disk_key]
             try:
                 await shared.disk.close()
@@ -300,13 +304,13 @@ class ExportManager:
     async def restore(self) -> None:
         """Restore the exports of the previous process, retrying until each is closed."""
         relays = [self.relay(call) for call in self._relay_calls.values()]
-        await asyncio.gather(*relays, *(self._restore(call) for call in self._calls.values()))
+        await asyncio.gather(*relays, *(self._restore(call) for call in self._open_calls.values()))
 
     async def _restore(self, call: OpenCall) -> None:
         attempt = 0
-        while call.name in self._calls:
+        while call.name in self._open_calls:
             async with self._lock:
-                if call.name not in self._calls or self._server.export(call.name) is not None:
+                if call.name not in self._open_calls or self._server.export(call.name) is not None:
                     return
                 try:
                     await self._restore_export(call)
@@ -314,7 +318,7 @@ class ExportManager:
                     log.warning("%s cannot be served yet: %s", call.name, error)
                 else:
                     return
-            await asyncio.sleep(REOPEN_S[min(attempt, len(REOPEN_S) - 1)])
+            await asyncio.sleep(RESTORE_BACKOFF_S[min(attempt, len(RESTORE_BACKOFF_S) - 1)])
             attempt += 1
 
     async def _restore_export(self, call: OpenCall) -> None:
@@ -328,9 +332,9 @@ class ExportManager:
     async def watch(self) -> None:
         """Periodically release attachments that have ended."""
         for number in count(1):
-            await asyncio.sleep(CHECK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             if number % CHECKS_PER_OWNERSHIP_QUERY == 0 or any(
-                map(has_ended, self._disks.values())
+                map(is_unwritable, self._disks.values())
             ):
                 await self.drop_lost()
 
@@ -362,12 +366,12 @@ class ExportManager:
                 lost = attached_elsewhere_error(info)
         except NotFound as error:
             lost = error
-        if lost is None and not has_ended(shared):
+        if lost is None and not is_unwritable(shared):
             return
-        for call in [self._calls[name] for name in sorted(shared.users)]:
+        for call in [self._open_calls[name] for name in sorted(shared.export_names)]:
             if lost is not None:
                 log.warning("%s is no longer exported: %s", call.name, lost.message)
-                await self._end(call.name)
+                await self._close_export(call.name)
                 continue
             await self._server.remove(call.name)
             await self._release_disk(call)
@@ -414,7 +418,7 @@ class ExportManager:
         If the snapshots contain a write, they contain all earlier writes to any of the volumes.
         """
         volume_ids = [volume_id for volume_id, _ in pairs]
-        exports = self._exports(volume_ids)
+        exports = self._writer_exports(volume_ids)
         for export in exports:
             export.hold()
         try:
@@ -425,13 +429,13 @@ class ExportManager:
                 export.release()
 
     def hold(self, volume_ids: Sequence[str]) -> None:
-        """Block new writes to these volumes until `release`, for at most `HOLD_S`."""
+        """Block new writes to these volumes until `release`, for at most `HOLD_TIMEOUT_S`."""
         key = frozenset(volume_ids)
         self._end_hold(key)
-        exports = self._exports(volume_ids)
+        exports = self._writer_exports(volume_ids)
         for export in exports:
             export.hold()
-        timer = asyncio.get_running_loop().call_later(HOLD_S, self._end_hold, key)
+        timer = asyncio.get_running_loop().call_later(HOLD_TIMEOUT_S, self._end_hold, key)
         self._holds[key] = _Hold(exports, timer)
 
     def release(self, volume_ids: Sequence[str]) -> None:
@@ -455,17 +459,17 @@ class ExportManager:
 
         Spooled writes reach a volume only when its export is restored.
         """
-        for call in self._calls.values():
+        for call in self._open_calls.values():
             is_served = is_view(call) or self._server.export(call.name) is not None
             if call.volume_id in volume_ids and not is_served:
                 raise Unavailable("NotServedYet", f"export {call.name} has not been restored yet")
 
-    def _exports(self, volume_ids: Sequence[str]) -> list[Export]:
+    def _writer_exports(self, volume_ids: Sequence[str]) -> list[Export]:
         self._check_restored(volume_ids)
         names = (
             name
             for volume_id in dict.fromkeys(volume_ids)
-            for name in sorted(self._names(volume_id))
+            for name in sorted(self._export_names(volume_id))
         )
         candidates = (self._server.export(name) for name in names)
         return [export for export in candidates if export is not None]
@@ -482,7 +486,7 @@ class ExportManager:
                     export.volume_id,
                     export.disk.read_only,
                     export.disk.size,
-                    self._server.clients(name),
+                    self._server.client_count(name),
                     str(self._server.socket(name)),
                 )
             )
@@ -490,11 +494,11 @@ class ExportManager:
 
     def secret(self, name: str) -> bytes:
         """Return the pre-shared key of an export."""
-        return secret_of(self._key, name)
+        return derive_secret(self._key, name)
 
-    def _names(self, volume_id: str) -> set[str]:
+    def _export_names(self, volume_id: str) -> set[str]:
         shared = self._disks.get((volume_id, "", 0))
-        return set() if shared is None else shared.users
+        return set() if shared is None else shared.export_names
 
     def _writers(self, volume_ids: Sequence[str]) -> list[_SharedDisk]:
         self._check_restored(volume_ids)
@@ -513,7 +517,7 @@ class ExportManager:
             node=self._node,
         )
 
-    def _write(
+    def _save_state(
         self,
         *,
         calls: dict[str, OpenCall] | None = None,
@@ -521,7 +525,7 @@ class ExportManager:
         owners: dict[str, str] | None = None,
     ) -> None:
         """Durably update the exports file. On OSError, the in-memory state is unchanged."""
-        calls = self._calls if calls is None else calls
+        calls = self._open_calls if calls is None else calls
         relays = self._relay_calls if relays is None else relays
         owners = self._owners if owners is None else owners
         exports_file = ExportsFile(
@@ -530,10 +534,10 @@ class ExportManager:
             owners,
         )
         write_durably(self._path, with_sum(msgspec.json.encode(exports_file)))
-        self._calls, self._relay_calls, self._owners = calls, relays, owners
+        self._open_calls, self._relay_calls, self._owners = calls, relays, owners
 
 
-def is_same(call: OpenCall, other: OpenCall) -> bool:
+def is_same_export(call: OpenCall, other: OpenCall) -> bool:
     """Return True if two calls differ only in `limits` and `after`."""
     return call == msgspec.structs.replace(other, limits=call.limits, after=call.after)
 
@@ -550,7 +554,7 @@ def attached_elsewhere_error(info: VolumeInfo) -> Conflict:
     )
 
 
-def has_ended(shared: _SharedDisk) -> bool:
+def is_unwritable(shared: _SharedDisk) -> bool:
     """Return True if the disk can no longer be written."""
     try:
         shared.disk.check()

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from blockd.agent.export_manager import ExportManager
 from blockd.agent.rpc import RpcServer
-from blockd.nbd.server import NbdServer, Tls, tls_of
-from core.installation import Installation, binding_of, reach_of
+from blockd.nbd.server import NbdServer, Tls, tls_settings
+from core.installation import Installation, bind_address, reachable_host
 from core.observability.metrics import Metrics
 from core.real import RealEnv, make_directory, write_durably
 from core.rpc.mtls import Trust
@@ -23,9 +23,9 @@ from store.connect import connect
 from volume.contract import BLOCK_STORAGE
 from volume.manager import volumes_on
 
-CONNECT_S = 5.0
-EXPORTS = "exports.json"
-PORT = "port"
+CONNECT_TIMEOUT_S = 5.0
+EXPORTS_FILE = "exports.json"
+PORT_FILE = "port"
 
 
 async def serve(data: Path) -> None:
@@ -40,18 +40,18 @@ async def serve(data: Path) -> None:
     manager = ExportManager(
         volumes,
         server,
-        installation.data / "block" / EXPORTS,
+        installation.data / "block" / EXPORTS_FILE,
         node=config.node,
         key=secrets.cluster_key,
     )
     trust = Trust(installation.identity) if config.cluster_listen is not None else None
-    manager.address = reach_of(config)
+    manager.address = reachable_host(config)
     manager.port = await listen(
-        server, binding_of(config), installation.data / "block" / PORT, tls_of(trust)
+        server, bind_address(config), installation.data / "block" / PORT_FILE, tls_settings(trust)
     )
     rpc_server = RpcServer(env, secrets.cluster_key, manager)
     await rpc_server.frames.listen(installation.block_socket)
-    await cluster.wait_up(CONNECT_S)
+    await cluster.wait_up(CONNECT_TIMEOUT_S)
     metrics_port = await daemon.serve_metrics(Metrics(lambda: {"block_exports": len(server.names)}))
     daemon.report_ready({"nbd": manager.port, "metrics": metrics_port})
     tasks = [asyncio.create_task(manager.restore()), asyncio.create_task(manager.watch())]

@@ -18,13 +18,13 @@ from blockd.nbd import wire
 from blockd.nbd.negotiation import Negotiation
 from blockd.nbd.psk import PskClient
 from core.errors import Corrupt
-from core.real import leave_to_owner, make_directory
+from core.real import chown_to_owner, make_directory
 from core.rpc.link import remove_socket, short_path
 
 log = logging.getLogger("ringstack.block")
 
-HANDSHAKE_S = 15.0
-PIECE_BYTES = 256 << 10
+HANDSHAKE_TIMEOUT_S = 15.0
+BUFFER_BYTES = 256 << 10
 
 
 class Relay:
@@ -47,10 +47,10 @@ class Relay:
         remove_socket(self._path)
         with short_path(str(self._path)) as short:
             self._server = await asyncio.start_unix_server(
-                self._relay_connection, short, limit=PIECE_BYTES
+                self._relay_connection, short, limit=BUFFER_BYTES
             )
         self._path.chmod(0o600)
-        leave_to_owner(self._path)
+        chown_to_owner(self._path)
 
     async def close(self) -> None:
         """Stop listening and disconnect all clients."""
@@ -70,11 +70,11 @@ class Relay:
         self._connections.add(task)
         upstream_writer = None
         try:
-            async with asyncio.timeout(HANDSHAKE_S):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 writer.write(Negotiation.greeting())
                 flags = await reader.readexactly(4)
                 upstream_reader, upstream_writer = await asyncio.open_connection(
-                    *self._address, limit=PIECE_BYTES
+                    *self._address, limit=BUFFER_BYTES
                 )
                 await self._start_tls(upstream_reader, upstream_writer, flags)
             copies = (_copy_stream(reader, upstream_writer), _copy_stream(upstream_reader, writer))
@@ -109,6 +109,6 @@ class Relay:
 
 async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Copy data from `reader` to `writer` until end of file."""
-    while data := await reader.read(PIECE_BYTES):
+    while data := await reader.read(BUFFER_BYTES):
         writer.write(data)
         await writer.drain()

@@ -22,9 +22,9 @@ from core.rpc.wire_error import Failure, error_of, failure_of
 
 log = logging.getLogger("ringstack.block")
 
-CALL_S = 60.0
-CONNECT_S = 5.0
-Verb = Callable[[Any], Awaitable[msgspec.Struct | None]]
+CALL_TIMEOUT_S = 60.0
+CONNECT_TIMEOUT_S = 5.0
+RpcHandler = Callable[[Any], Awaitable[msgspec.Struct | None]]
 
 
 class RpcServer:
@@ -33,8 +33,8 @@ class RpcServer:
     def __init__(self, env: Env, key: bytes, manager: ExportManager) -> None:
         self.frames = FrameServer(env, key, self.handle)
         self._tasks: set[asyncio.Task[None]] = set()
-        self._host = manager
-        self._verbs: dict[int, tuple[type[msgspec.Struct] | None, Verb]] = {
+        self._manager = manager
+        self._handlers: dict[int, tuple[type[msgspec.Struct] | None, RpcHandler]] = {
             wire.OPEN: (wire.OpenCall, self._open),
             wire.CLOSE: (wire.CloseCall, lambda call: manager.close(call.name)),
             wire.FLUSH: (wire.FlushCall, lambda call: manager.flush(call.volume_ids)),
@@ -53,12 +53,14 @@ class RpcServer:
         task.add_done_callback(self._tasks.discard)
 
     async def _dispatch(self, connection: ServerConnection, call: Frame) -> None:
-        call_type, handler = self._verbs.get(call.operation, (None, None))
+        call_type, handler = self._handlers.get(call.operation, (None, None))
         if handler is None:
             connection.reply(call, wire.BAD)
             return
         try:
-            argument = None if call_type is None else msgspec.msgpack.decode(call.head, type=call_type)
+            argument = (
+                None if call_type is None else msgspec.msgpack.decode(call.head, type=call_type)
+            )
         except msgspec.MsgspecError as error:
             log.warning("rejected a malformed call: %s", error)
             connection.reply(call, wire.BAD)
@@ -73,20 +75,20 @@ class RpcServer:
         connection.reply(call, wire.OK, b"" if reply is None else msgspec.msgpack.encode(reply))
 
     async def _open(self, call: wire.OpenCall) -> wire.OpenReply:
-        return wire.OpenReply(await self._host.open(call))
+        return wire.OpenReply(await self._manager.open(call))
 
     async def _relay(self, call: wire.RelayCall) -> wire.OpenReply:
-        return wire.OpenReply(await self._host.relay(call))
+        return wire.OpenReply(await self._manager.relay(call))
 
     async def _hold(self, call: wire.HoldCall) -> None:
-        self._host.hold(call.volume_ids)
+        self._manager.hold(call.volume_ids)
 
     async def _release(self, call: wire.HoldCall) -> None:
-        self._host.release(call.volume_ids)
+        self._manager.release(call.volume_ids)
 
     async def _list(self, call: None) -> wire.ListReply:
         del call
-        return wire.ListReply(self._host.rows())
+        return wire.ListReply(self._manager.rows())
 
 
 def convert_os_error(error: OSError) -> RingstackError:
@@ -182,10 +184,10 @@ class DaemonExports:
     async def _call(self, operation: int, call: msgspec.Struct | None) -> bytes:
         head = b"" if call is None else msgspec.msgpack.encode(call)
         try:
-            async with asyncio.timeout(CALL_S):
-                if not self._link.up and not await self._link.wait_up(CONNECT_S):
+            async with asyncio.timeout(CALL_TIMEOUT_S):
+                if not self._link.up and not await self._link.wait_up(CONNECT_TIMEOUT_S):
                     raise self._daemon_unavailable()
-                frame = await self._link.ask(operation, 0, head)
+                frame = await self._link.request(operation, 0, head)
         except TimeoutError:
             raise Unavailable("NoBlockDaemon", "the block daemon does not respond") from None
         if frame.status == wire.OK:

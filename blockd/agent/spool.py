@@ -34,7 +34,7 @@ from typing import NamedTuple
 import xxhash
 
 from core.errors import Corrupt, RingstackError, Unavailable
-from core.real import boot_id, make_directory, memory_id
+from core.real import boot_id, make_directory, page_cache_id
 from volume.contract import Attachment, Mark, WriteAcceptance, WriteCallback
 
 log = logging.getLogger("ringstack.volume")
@@ -44,7 +44,7 @@ MAGIC = b"SPL3"
 PREVIOUS_MAGIC = b"SPL2"  # The same format without SENT, which a 2026 release would read as zeros.
 WRITE, ZERO, SENT = 1, 2, 3
 REPLAYED = "replayed"  # File of SENT records that track the progress of a replay.
-LONG_BYTES = 64 << 10
+LARGE_RECORD_BYTES = 64 << 10
 FILE_BYTES = 16 << 20  # Size at which a new file starts, so that older ones can be deleted.
 FLUSH_BYTES = 64 << 20  # Amount of unflushed data that forces a flush.
 RETRY_S = 1.0
@@ -75,8 +75,10 @@ def encode_record(record: Record, round_number: int) -> bytes:
 
 
 def _checksum(record: Record, round_number: int) -> int:
-    digest = xxhash.xxh3_64(f"{record.kind}/{round_number}/{record.offset}/{record.length}".encode())
-    if len(record.data) < LONG_BYTES:
+    digest = xxhash.xxh3_64(
+        f"{record.kind}/{round_number}/{record.offset}/{record.length}".encode()
+    )
+    if len(record.data) < LARGE_RECORD_BYTES:
         digest.update(record.data)
     return digest.intdigest()
 
@@ -109,11 +111,11 @@ class Spool:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         # Records not yet in a file, with their end marks.
-        self._waiting: deque[tuple[Mark, Record]] = deque()
-        self._ends: dict[int, Mark] = {}  # End mark by file number; the last file is open.
+        self._queued: deque[tuple[Mark, Record]] = deque()
+        self._end_marks: dict[int, Mark] = {}  # End mark by file number; the last file is open.
         self._fd = -1
-        self._at = 0  # Write offset in the open file.
-        self._generation = 1
+        self._offset = 0  # Write offset in the open file.
+        self._round = 1
         self._end: Mark = 0
         self._durable: Mark = 0
         self._closed = False
@@ -124,7 +126,7 @@ class Spool:
         """The bytes of changes that are not known to be durable."""
         return self._end - self._durable
 
-    def _numbers(self) -> list[int]:
+    def _file_numbers(self) -> list[int]:
         if not self._directory.is_dir():
             return []
         return sorted(
@@ -136,17 +138,17 @@ class Spool:
 
         Stop at the first torn record, so that nothing is applied after a gap.
         """
-        return (record for record in self._numbered() if record.kind != SENT)
+        return (record for record in self._read_files() if record.kind != SENT)
 
     def recovered_records(self) -> Iterator[Record]:
         """Yield all records left by an earlier process, including SENT markers."""
-        yield from self._numbered()
+        yield from self._read_files()
         replayed = self._directory / REPLAYED
         if replayed.exists():
             yield from decode_records(replayed.read_bytes())
 
-    def _numbered(self) -> Iterator[Record]:
-        for number in self._numbers():
+    def _read_files(self) -> Iterator[Record]:
+        for number in self._file_numbers():
             position, data = 0, (self._directory / str(number)).read_bytes()
             if data.startswith(MAGIC[:-1]) and data[: len(MAGIC)] > MAGIC:
                 text = f"{self._directory} contains writes from a newer release; start that release"
@@ -157,41 +159,41 @@ class Spool:
             if position < FILE_BYTES:  # A file that is not full is the last one.
                 return
 
-    def _next(self) -> None:
+    def _open_next_file(self) -> None:
         """Start a new file after the existing ones."""
-        number = max(self._ends, default=0) + 1
+        number = max(self._end_marks, default=0) + 1
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
         old, self._fd = self._fd, os.open(self._directory / str(number), flags, 0o600)
         if old >= 0:
             os.close(old)
-        self._ends[number] = self._durable
-        self._at = 0
+        self._end_marks[number] = self._durable
+        self._offset = 0
 
     def change(self, offset: int, length: int, data: bytes | memoryview | None) -> Mark:
         """See `volume.contract.Journal`."""
         kind = ZERO if data is None else WRITE
-        self.take(Record(kind, offset, length, b"" if data is None else data))
+        self.add_change(Record(kind, offset, length, b"" if data is None else data))
         return self._end
 
     def sent(self, entry: str, mark: Mark) -> None:
         """See `volume.contract.Journal`."""
-        self._queue(_sent(entry, self._end - mark))
+        self._enqueue(_sent_record(entry, self._end - mark))
 
-    def take(self, record: Record) -> None:
+    def add_change(self, record: Record) -> None:
         """Add a change. While the files are empty, it stays in memory and may never be written."""
         self._end += record.change_bytes
-        self._queue(record)
+        self._enqueue(record)
 
-    def _queue(self, record: Record) -> None:
-        self._waiting.append((self._end, record))
-        if self._at or len(self._ends) > 1:
-            self.store()
+    def _enqueue(self, record: Record) -> None:
+        self._queued.append((self._end, record))
+        if self._offset or len(self._end_marks) > 1:
+            self.write_queued()
 
-    def store(self) -> bool:
+    def write_queued(self) -> bool:
         """Write all queued records to the files. Return False if a write fails."""
-        while self._waiting:
-            end, record = self._waiting[0]
+        while self._queued:
+            end, record = self._queued[0]
             try:
                 self._append(record)
             except OSError as error:
@@ -199,8 +201,8 @@ class Spool:
                     log.warning("%s no longer accepts writes: %s", self._directory, error)
                 self.has_space = False
                 return False
-            self._ends[max(self._ends)] = end
-            self._waiting.popleft()
+            self._end_marks[max(self._end_marks)] = end
+            self._queued.popleft()
             self.has_space = True
         return True
 
@@ -212,24 +214,24 @@ class Spool:
         """
         if self._closed:
             raise OSError("the spool is closed")
-        if not self._ends or self._at >= FILE_BYTES:
-            self._next()
-        head, data = encode_record(record, self._generation), record.data
-        if len(data) < LONG_BYTES:
-            written = os.pwritev(self._fd, [head, data], self._at)
+        if not self._end_marks or self._offset >= FILE_BYTES:
+            self._open_next_file()
+        head, data = encode_record(record, self._round), record.data
+        if len(data) < LARGE_RECORD_BYTES:
+            written = os.pwritev(self._fd, [head, data], self._offset)
         else:
-            written = os.pwrite(self._fd, data, self._at + len(head))
+            written = os.pwrite(self._fd, data, self._offset + len(head))
             if written == len(data):
-                written += os.pwrite(self._fd, head, self._at)
+                written += os.pwrite(self._fd, head, self._offset)
         if written != len(head) + len(data):
             raise OSError("there is no room for a whole record")
-        self._at += written
+        self._offset += written
 
     def mark(self) -> Mark:
         """Return the mark at the end of the current changes."""
         return self._end
 
-    def durable(self, mark: Mark) -> None:
+    def mark_durable(self, mark: Mark) -> None:
         """Discard the changes before `mark`, which are now durable, oldest first.
 
         Raises:
@@ -239,26 +241,26 @@ class Spool:
             return  # The directory may now belong to another attachment.
         self._durable = max(self._durable, mark)
         try:
-            self._drop()
+            self._discard_durable()
         except OSError as error:
             raise Unavailable("NoSpool", f"{self._directory} cannot be written: {error}") from error
-        while self._waiting and self._waiting[0][0] <= self._durable:
-            self._waiting.popleft()
+        while self._queued and self._queued[0][0] <= self._durable:
+            self._queued.popleft()
 
-    def _drop(self) -> None:
-        current = max(self._ends, default=0)
-        for old in sorted(self._ends):
-            if self._ends[old] > self._durable:
+    def _discard_durable(self) -> None:
+        current = max(self._end_marks, default=0)
+        for old in sorted(self._end_marks):
+            if self._end_marks[old] > self._durable:
                 return
             if old == current:
                 break
             (self._directory / str(old)).unlink(missing_ok=True)
-            del self._ends[old]
-        if self._at:
+            del self._end_marks[old]
+        if self._offset:
             # Clear the magic, so that nothing is replayed.
             os.pwrite(self._fd, bytes(len(MAGIC)), 0)
-            self._at = 0
-            self._generation += 1
+            self._offset = 0
+            self._round += 1
 
     def close(self, *, remove: bool) -> None:
         """Close the spool, and delete its files if `remove` is true."""
@@ -271,20 +273,20 @@ class Spool:
 
     def remove(self) -> None:
         """Delete all spool files, oldest first."""
-        for number in self._numbers():
+        for number in self._file_numbers():
             (self._directory / str(number)).unlink(missing_ok=True)
         if self._directory.is_dir():
             (self._directory / REPLAYED).unlink(missing_ok=True)
             self._directory.rmdir()
 
-    def replayed(self, entry: str, behind: int) -> None:
+    def record_replay_progress(self, entry: str, behind: int) -> None:
         """Record that log entry `entry` will hold all but `behind` bytes of the replay."""
-        record = _sent(entry, behind)
+        record = _sent_record(entry, behind)
         with (self._directory / REPLAYED).open("ab") as file:
             file.write(encode_record(record, 0) + record.data)
 
 
-def _sent(entry: str, behind: int) -> Record:
+def _sent_record(entry: str, behind: int) -> Record:
     name = entry.encode()
     return Record(SENT, behind, len(name), name)
 
@@ -299,7 +301,7 @@ class Replay:
         self._spool = spool
         self._end: Mark = 0
         self._replayed_mark: Mark = 0
-        self._at: Mark = 0  # Start mark of the record being replayed.
+        self._record_start: Mark = 0  # Start mark of the record being replayed.
         for record in spool.recovered_records():
             self._end += record.change_bytes
             if record.kind == SENT and holds(bytes(record.data).decode()):
@@ -310,7 +312,7 @@ class Replay:
         position = 0
         for record in self._spool.records():
             if position >= self._replayed_mark:
-                self._at = position
+                self._record_start = position
                 yield record
             position += record.change_bytes
 
@@ -320,13 +322,13 @@ class Replay:
         The change may be only part of the record, which is then replayed in full.
         """
         del offset, length, data
-        return self._at
+        return self._record_start
 
     def sent(self, entry: str, mark: Mark) -> None:
         """See `volume.contract.Journal`."""
         # If the disk is full, the next replay starts earlier.
         with contextlib.suppress(OSError):
-            self._spool.replayed(entry, self._end - mark)
+            self._spool.record_replay_progress(entry, self._end - mark)
 
 
 def spool_root(directory: Path) -> Path | None:
@@ -337,7 +339,7 @@ def spool_root(directory: Path) -> Path | None:
     if not boot_id():
         return None
     make_directory(directory)
-    current = (memory_id(directory) or boot_id()).decode().replace(" ", "-")
+    current = (page_cache_id(directory) or boot_id()).decode().replace(" ", "-")
     for other in directory.iterdir():
         # An earlier release named the directory by boot ID alone.
         if other.name == boot_id().decode():
@@ -390,7 +392,7 @@ class SpooledDisk:
 
         If that needs a flush, its errors propagate.
         """
-        if durable or self._spool.unflushed_bytes > FLUSH_BYTES or not self._spool.store():
+        if durable or self._spool.unflushed_bytes > FLUSH_BYTES or not self._spool.write_queued():
             await self.flush()
 
     def try_write(
@@ -403,7 +405,7 @@ class SpooledDisk:
         outcome = self._disk.try_write(
             offset, data, partial(self._acknowledge, on_done, spool.mark())
         )
-        if outcome == WriteAcceptance.YES and not spool.store():
+        if outcome == WriteAcceptance.YES and not spool.write_queued():
             self._acknowledge_after_flush(on_done)
             return WriteAcceptance.DEFERRED
         return outcome
@@ -415,8 +417,8 @@ class SpooledDisk:
         """
         try:
             if durable:
-                self._spool.durable(before)
-            elif not self._spool.store():
+                self._spool.mark_durable(before)
+            elif not self._spool.write_queued():
                 raise Unavailable("NoSpool", "the write could not be saved to the spool")
         except Unavailable:
             self._acknowledge_after_flush(on_done)
@@ -447,7 +449,7 @@ class SpooledDisk:
         """See `Disk`."""
         mark = self._spool.mark()
         position = await self._disk.flush()
-        self._spool.durable(mark)
+        self._spool.mark_durable(mark)
         return position
 
     def flushed(self) -> bool:
@@ -455,7 +457,7 @@ class SpooledDisk:
         if not self._disk.flushed():
             return False
         if self._spool.unflushed_bytes:
-            self._spool.durable(self._spool.mark())
+            self._spool.mark_durable(self._spool.mark())
         return True
 
     async def close(self) -> None:

@@ -81,7 +81,7 @@ class AttachActions:
             db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
         )
 
-    async def _await_client(
+    async def _begin_client_step(
         self, db: Connection, call: ApiRequest, row: Row, event: VolumeEvent
     ) -> None:
         """Move a volume to a status that the client must end, and queue a timeout job."""
@@ -92,7 +92,7 @@ class AttachActions:
             call,
             "volume.unstick",
             row["id"],
-            delay_s=attachments.ATTACH_S,
+            delay_s=attachments.ATTACH_TIMEOUT_S,
             status=event.value.to,
         )
 
@@ -102,7 +102,7 @@ class AttachActions:
             row = await self._row(db, call)
             if not (row["multiattach"] and row["status"] == "in-use"):
                 volumes.check_status(row, "available")
-            await self._await_client(db, call, row, VolumeEvent.AWAIT_ATTACHMENT)
+            await self._begin_client_step(db, call, row, VolumeEvent.AWAIT_ATTACHMENT)
 
     async def unreserve(self, call: ApiRequest) -> None:
         """Cancel a reservation, deleting attachments with no connection or instance."""
@@ -123,7 +123,7 @@ class AttachActions:
             volumes.check_status(row, "in-use")
             if not await volumes.get_attachments(db, row["id"]):
                 raise bad_request(f"Volume {row['id']} is not attached.")
-            await self._await_client(db, call, row, VolumeEvent.AWAIT_DETACHMENT)
+            await self._begin_client_step(db, call, row, VolumeEvent.AWAIT_DETACHMENT)
 
     async def roll_detaching(self, call: ApiRequest) -> None:
         """Cancel a detach, so that the volume stays attached."""
@@ -152,7 +152,7 @@ class AttachActions:
             if not shared:
                 volumes.check_status(row, "available", "attaching", "reserved")
             attachment = pending[0] if pending else await self._create_attachment(db, row)
-            await attachments.check_no_server(db, self._service, call, attachment)
+            await attachments.check_not_used_by_server(db, self._service, call, attachment)
             await attachments.complete(
                 db,
                 self._service,
@@ -176,12 +176,12 @@ class AttachActions:
             volumes.check_status(row, "in-use", "detaching")
             attachment_rows = await volumes.get_attachments(db, row["id"])
             attachment = attachments.select_attachment(attachment_rows, body.get("attachment_id"))
-            await attachments.check_no_server(
+            await attachments.check_not_used_by_server(
                 db, self._service, call, *([attachment] if attachment else [])
             )
-        await self._drop(row, attachment)
+        await self._remove_attachment(row, attachment)
 
-    async def _drop(self, row: Row, attachment: Row | None) -> None:
+    async def _remove_attachment(self, row: Row, attachment: Row | None) -> None:
         if attachment is not None:
             await export_placement.close_export(self._service, attachment)
         async with self._database.write() as db:
@@ -202,8 +202,8 @@ class AttachActions:
             attachment = attachments.select_attachment(attachment_rows, body.get("attachment_id"))
             if attachment is None:
                 raise bad_request(f"Volume {row['id']} is not attached.")
-            await attachments.check_no_server(db, self._service, call, attachment)
-        await self._drop(row, attachment)
+            await attachments.check_not_used_by_server(db, self._service, call, attachment)
+        await self._remove_attachment(row, attachment)
 
     async def initialize(self, call: ApiRequest) -> dict[str, Any]:
         """Export a volume and return its connection information."""
@@ -223,9 +223,9 @@ class AttachActions:
                 candidates = candidates or attachment_rows
             if not candidates:
                 candidates = [await self._create_attachment(db, row)]
-                await attachments.expire(db, self._service, call, candidates[0])
+                await attachments.schedule_expiry(db, self._service, call, candidates[0])
             attachment = candidates[0]
-            await attachments.check_no_server(db, self._service, call, attachment)
+            await attachments.check_not_used_by_server(db, self._service, call, attachment)
         export = await attachments.connect(self._service, row, attachment, connector)
         async with self._database.write() as db:
             await attachments.record_connection(db, self._service, attachment, connector, export)
@@ -243,7 +243,7 @@ class AttachActions:
                 for candidate in attachment_rows
                 if host is None or candidate["host"] == host
             ]
-            await attachments.check_no_server(db, self._service, call, *matching)
+            await attachments.check_not_used_by_server(db, self._service, call, *matching)
         for attachment in matching:
             await export_placement.close_export(self._service, attachment)
             if attachment["status"] != "attached":

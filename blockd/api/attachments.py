@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import CONNECTOR, ignored_body, single_key_body, uuid
 from blockd.db import attachments, volumes
@@ -38,7 +38,7 @@ CREATE = single_key_body(
 )
 UPDATE = single_key_body(
     "attachment",
-    ObjectSchema({"connector": replace(CONNECTOR, least=1)}, ["connector"], more=False),
+    ObjectSchema({"connector": replace(CONNECTOR, min_properties=1)}, ["connector"], more=False),
 )
 FILTERS = {
     "volume_id": "volume_id",
@@ -66,7 +66,7 @@ def render(row: Row) -> dict[str, Any]:
         "attached_at": format_optional_time(row["attached_us"]) or "",
         "detached_at": "",
         "attach_mode": row["mode"],
-        "connection_info": attachments.info_of(row["connection"]),
+        "connection_info": attachments.flatten_connection(row["connection"]),
     }
 
 
@@ -105,7 +105,9 @@ class Attachments:
             [
                 Route("GET", collection_path, get_rule, self.list, since=SINCE),
                 Route("GET", f"{collection_path}/detail", get_rule, self.detail, since=SINCE),
-                Route("POST", collection_path, f"{rule}_create", self.create, 200, CREATE, since=SINCE),
+                Route(
+                    "POST", collection_path, f"{rule}_create", self.create, 200, CREATE, since=SINCE
+                ),
                 Route("GET", item_path, get_rule, self.show, since=SINCE),
                 Route("PUT", item_path, f"{rule}_update", self.update, 200, UPDATE, since=SINCE),
                 Route("DELETE", item_path, f"{rule}_delete", self.delete, since=SINCE),
@@ -119,7 +121,7 @@ class Attachments:
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
-        return await page(db, call, LISTING, *ownership_conditions(call, TABLE))
+        return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List attachment summaries."""
@@ -162,7 +164,7 @@ class Attachments:
                 mode=attributes.get("mode", "rw"),
                 instance_id=attributes.get("instance_uuid"),
             )
-            await attachments.expire(db, self._service, call, row)
+            await attachments.schedule_expiry(db, self._service, call, row)
         if attributes.get("connector"):
             row = await self._connect(volume, row, attributes["connector"], made=True)
         return {"attachment": render(row)}
@@ -184,7 +186,7 @@ class Attachments:
         async with self._database.read() as db:
             row = await self._row(db, call)
             volume = await volumes.get(db, row["volume_id"])
-            await attachments.check_no_server(db, self._service, call, row)
+            await attachments.check_not_used_by_server(db, self._service, call, row)
             others = await volumes.get_attachments(db, volume["id"])
         if row["status"] == "attached":
             raise bad_request("The attachment is complete: it cannot be updated.")
@@ -196,7 +198,7 @@ class Attachments:
         """Mark an attachment as in use."""
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await attachments.check_no_server(db, self._service, call, row)
+            await attachments.check_not_used_by_server(db, self._service, call, row)
             await attachments.complete(db, self._service, row)
 
     async def delete(self, call: ApiRequest) -> dict[str, Any]:
@@ -207,7 +209,7 @@ class Attachments:
         async with self._database.read() as db:
             row = await self._row(db, call)
             await self._check_caller(call, row)
-            await attachments.check_no_server(db, self._service, call, row)
+            await attachments.check_not_used_by_server(db, self._service, call, row)
         await export_placement.close_export(self._service, row)
         async with self._database.write() as db:
             await attachments.remove(db, self._service, row)

@@ -27,7 +27,7 @@ from core.sql.rows import Row
 
 TABLE = service_tables.service
 SHORT_TEXT = nullable(text(0, 255))
-TARGET = ObjectSchema(
+SERVICE_BODY = ObjectSchema(
     {
         "host": SHORT_TEXT,
         "cluster": SHORT_TEXT,
@@ -65,7 +65,7 @@ class Services:
         base_path = "/os-services"
         update = f"{RULE}:update"
         changes = [
-            Route("PUT", f"{base_path}/{verb}", update, handler, 200, TARGET)
+            Route("PUT", f"{base_path}/{verb}", update, handler, 200, SERVICE_BODY)
             for verb, handler in (
                 ("enable", self.enable),
                 ("disable", self.disable),
@@ -76,17 +76,31 @@ class Services:
             [
                 Route("GET", base_path, f"{RULE}:index", self.list),
                 *changes,
-                Route("PUT", f"{base_path}/freeze", "volume:freeze_host", self.freeze, 200, TARGET),
-                Route("PUT", f"{base_path}/thaw", "volume:thaw_host", self.thaw, 200, TARGET),
+                Route(
+                    "PUT",
+                    f"{base_path}/freeze",
+                    "volume:freeze_host",
+                    self.freeze,
+                    200,
+                    SERVICE_BODY,
+                ),
+                Route("PUT", f"{base_path}/thaw", "volume:thaw_host", self.thaw, 200, SERVICE_BODY),
                 Route(
                     "PUT",
                     f"{base_path}/failover_host",
                     "volume:failover_host",
                     self.failover,
                     202,
-                    TARGET,
+                    SERVICE_BODY,
                 ),
-                Route("PUT", f"{base_path}/failover", "volume:failover_host", self.failover, 202, TARGET),
+                Route(
+                    "PUT",
+                    f"{base_path}/failover",
+                    "volume:failover_host",
+                    self.failover,
+                    202,
+                    SERVICE_BODY,
+                ),
                 Route("PUT", f"{base_path}/get-log", update, self.log_levels, 200, ignored_body),
                 Route("PUT", f"{base_path}/set-log", update, self.set_log, 202, ignored_body),
             ]
@@ -151,7 +165,7 @@ class Services:
             raise resource_not_found("Service", f"{binary[:80]} on host {host[:80]}")
         return host, binary
 
-    async def _set(self, host: str, binary: str, **changes: Any) -> None:
+    async def _update_service(self, host: str, binary: str, **changes: Any) -> None:
         async with self._database.write() as db:
             service_row = await self._get_service_row(db, host, binary)
             row = {
@@ -172,7 +186,7 @@ class Services:
     ) -> dict[str, Any]:
         call.allow()
         host, binary = self._parse_host_and_binary(call)
-        await self._set(host, binary, disabled=disabled, reason=reason)
+        await self._update_service(host, binary, disabled=disabled, reason=reason)
         body = {
             "host": host,
             "binary": binary,
@@ -205,7 +219,9 @@ class Services:
         if host != self._service.host:
             raise bad_request(f"Host {host[:80]} could not be found.")
         reason = "frozen" if frozen else None
-        await self._set(host, "cinder-volume", frozen=frozen, disabled=frozen, reason=reason)
+        await self._update_service(
+            host, "cinder-volume", frozen=frozen, disabled=frozen, reason=reason
+        )
         return ApiResponse(None, 200)
 
     async def freeze(self, call: ApiRequest) -> ApiResponse:
@@ -282,10 +298,12 @@ class Hosts:
                     usage[index], usage[index + 1] = int(count), int(size or 0)
         total_usage = [sum(usage) for usage in zip(*totals.values(), strict=True)] or [0] * 4
         entries = [("(total)", total_usage), *sorted(totals.items())]
-        return {"host": [{"resource": resource(host, name, usage)} for name, usage in entries]}
+        return {
+            "host": [{"resource": format_host_usage(host, name, usage)} for name, usage in entries]
+        }
 
 
-def resource(host: str, project: str, usage: list[int]) -> dict[str, str]:
+def format_host_usage(host: str, project: str, usage: list[int]) -> dict[str, str]:
     """Format one entry of a host's usage report.
 
     `usage` holds the volume count, volume GiB, snapshot count and snapshot GiB.

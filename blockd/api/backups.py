@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import links, with_project_variants
 from blockd.api.schemas import (
     DESCRIPTION,
@@ -24,7 +24,7 @@ from blockd.api.schemas import (
 from blockd.backup.manifest import VolumeAttributes
 from blockd.db import backups, disabled_services, job_queue, quotas, snapshots, volumes
 from blockd.operations import create_volume
-from blockd.operations.copy_volume import owner_of
+from blockd.operations.copy_volume import get_last_owner
 from blockd.service import ZONE, Service
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
 from blockd.times import format_optional_time, format_time
@@ -183,13 +183,20 @@ class Backups:
                 Route("GET", f"{collection_path}/detail", "backup:get_all", self.detail),
                 Route("POST", collection_path, "backup:create", self.create, 202, CREATE),
                 Route(
-                    "POST", f"{collection_path}/import_record", "backup:backup-import", self.load, 201, RECORD
+                    "POST",
+                    f"{collection_path}/import_record",
+                    "backup:backup-import",
+                    self.import_record,
+                    201,
+                    RECORD,
                 ),
                 Route("GET", item_path, "backup:get", self.show),
                 Route("PUT", item_path, update, self.update, 200, UPDATE, since=(3, 9)),
                 Route("DELETE", item_path, "backup:delete", self.delete, 202),
                 Route("POST", f"{item_path}/restore", "backup:restore", self.restore, 202, RESTORE),
-                Route("GET", f"{item_path}/export_record", "backup:export-import", self.export),
+                Route(
+                    "GET", f"{item_path}/export_record", "backup:export-import", self.export_record
+                ),
                 Actions("POST", f"{item_path}/action", actions).route,
             ]
         )
@@ -199,7 +206,7 @@ class Backups:
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
-        return await page(db, call, LISTING, *ownership_conditions(call, TABLE))
+        return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List backups with their names and links."""
@@ -330,7 +337,7 @@ class Backups:
             changes["metadata"] = body["metadata"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await backups.change(db, self._service, row["id"], **changes)
+            await backups.update(db, self._service, row["id"], **changes)
             row = await backups.get(db, row["id"])
         return {"backup": format_summary(call, row)}
 
@@ -365,7 +372,7 @@ class Backups:
         async with self._database.write() as db:
             row = await self._row(db, call)
             await job_queue.cancel_queued(db, row["id"], "backup.delete")
-            await backups.change(db, self._service, row["id"], status=status)
+            await backups.update(db, self._service, row["id"], status=status)
 
     async def restore(self, call: ApiRequest) -> dict[str, Any]:
         """Restore a backup to an existing volume or to a new volume."""
@@ -373,14 +380,16 @@ class Backups:
         owner = ""
         if body.get("volume_id"):
             async with self._database.read() as db:
-                volume = await self._target(db, call, body["volume_id"], await self._row(db, call))
-            owner = await owner_of(self._service.volumes, volume["engine_id"])
+                volume = await self._get_restore_target(
+                    db, call, body["volume_id"], await self._row(db, call)
+                )
+            owner = await get_last_owner(self._service.volumes, volume["engine_id"])
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] != "available":
                 raise bad_request(f"Invalid backup: {row['id']} is {row['status']}.")
             if body.get("volume_id"):
-                volume = await self._target(db, call, body["volume_id"], row)
+                volume = await self._get_restore_target(db, call, body["volume_id"], row)
                 await backups.begin_restore(
                     db, self._service, call, row["id"], volume, fresh=False, owner=owner
                 )
@@ -397,7 +406,9 @@ class Backups:
             }
         }
 
-    async def _target(self, db: Connection, call: ApiRequest, volume_id: str, row: Row) -> Row:
+    async def _get_restore_target(
+        self, db: Connection, call: ApiRequest, volume_id: str, row: Row
+    ) -> Row:
         volume = await get_visible_row(db, call, volumes.TABLE, volume_id, "Volume")
         call.allow(of=policy_target(volume))
         volumes.check_status(volume, "available")
@@ -408,7 +419,7 @@ class Backups:
             )
         return volume
 
-    async def export(self, call: ApiRequest) -> dict[str, Any]:
+    async def export_record(self, call: ApiRequest) -> dict[str, Any]:
         """Export a backup record that another deployment can import."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -431,7 +442,7 @@ class Backups:
         url = base64.b64encode(msgspec.json.encode(record)).decode()
         return {"backup-record": {"backup_service": SERVICE, "backup_url": url}}
 
-    async def load(self, call: ApiRequest) -> dict[str, Any]:
+    async def import_record(self, call: ApiRequest) -> dict[str, Any]:
         """Import an exported backup record."""
         project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})

@@ -36,13 +36,13 @@ class Discovery:
     def routes(self) -> list[Route]:
         """Return the discovery routes, which match with or without a trailing slash."""
         return [
-            Route("GET", "/", PUBLIC, self.choices, 300),
+            Route("GET", "/", PUBLIC, self.list_versions, 300),
             Route("GET", "/v3", PUBLIC, self.show_version),
             Route("GET", "/v3/extensions", OWN, self.extensions),
             Route("GET", "/v3/{project_id}/extensions", OWN, self.extensions),
         ]
 
-    async def choices(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_versions(self, call: ApiRequest) -> dict[str, Any]:
         """List all API versions."""
         return {"versions": [version(call)]}
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import integer, single_key_body, specs
-from blockd.api.volume_types import readable
+from blockd.api.volume_types import visible_extra_specs
 from blockd.db import volume_types
 from blockd.service import Service
 from core.api.call import ApiRequest, ApiResponse
@@ -42,7 +42,7 @@ class ExtraSpecs:
     def routes(self) -> list[Route]:
         collection_path = "/types/{type_id}/extra_specs"
         item_path = f"{collection_path}/{{key}}"
-        item_body = ObjectSchema({}, least=1)
+        item_body = ObjectSchema({}, min_properties=1)
         return with_project_variants(
             [
                 Route("GET", collection_path, f"{RULE}:index", self.list),
@@ -71,7 +71,7 @@ class ExtraSpecs:
         """List the extra specs that the caller may read."""
         async with self._database.read() as db:
             row = await self._get(db, call)
-        return {"extra_specs": readable(call, row["extra_specs"])}
+        return {"extra_specs": visible_extra_specs(call, row["extra_specs"])}
 
     async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add or overwrite extra specs."""
@@ -86,7 +86,7 @@ class ExtraSpecs:
         key = call.variables["key"]
         async with self._database.read() as db:
             row = await self._get(db, call)
-        visible_specs = readable(call, row["extra_specs"])
+        visible_specs = visible_extra_specs(call, row["extra_specs"])
         if key not in visible_specs:
             raise Fault(404, f"Volume Type {row['id']} has no extra spec {key[:80]}.")
         return {key: visible_specs[key]}
@@ -130,8 +130,10 @@ class EncryptionTypes:
         return with_project_variants(
             [
                 Route("GET", collection_path, f"{ENCRYPTION_RULE}:get", self.show),
-                Route("POST", collection_path, f"{ENCRYPTION_RULE}:create", self.create, 200, CREATE),
-                Route("GET", item_path, f"{ENCRYPTION_RULE}:get", self.item),
+                Route(
+                    "POST", collection_path, f"{ENCRYPTION_RULE}:create", self.create, 200, CREATE
+                ),
+                Route("GET", item_path, f"{ENCRYPTION_RULE}:get", self.show_item),
                 Route("PUT", item_path, f"{ENCRYPTION_RULE}:update", self.update, 200, UPDATE),
                 Route("DELETE", item_path, f"{ENCRYPTION_RULE}:delete", self.delete, 202),
             ]
@@ -149,7 +151,7 @@ class EncryptionTypes:
             return {}
         return {"volume_type_id": row["id"], **row["encryption"]}
 
-    async def item(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_item(self, call: ApiRequest) -> dict[str, Any]:
         """Show one encryption setting."""
         name = call.variables["name"]
         async with self._database.read() as db:

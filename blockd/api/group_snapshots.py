@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import DESCRIPTION, NAME, single_key_body, stripped, uuid
 from blockd.db import groups, job_queue, snapshots, volumes
@@ -27,7 +27,7 @@ NAMES = {"name": NAME, "description": DESCRIPTION}
 CREATE = single_key_body(
     "group_snapshot", ObjectSchema({**NAMES, "group_id": uuid}, ["group_id"], more=False)
 )
-UPDATE = single_key_body("group_snapshot", ObjectSchema(NAMES, least=1, more=False))
+UPDATE = single_key_body("group_snapshot", ObjectSchema(NAMES, min_properties=1, more=False))
 STATUS = ObjectSchema({"status": text(1, 255)}, ["status"], more=False)
 STATUSES = frozenset({"creating", "available", "deleting", "error", "error_deleting", "updating"})
 LISTING = Listing(
@@ -97,7 +97,7 @@ class GroupSnapshots:
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
-        return await page(db, call, LISTING, *ownership_conditions(call, TABLE))
+        return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List group snapshots with their IDs and names."""
@@ -175,7 +175,9 @@ class GroupSnapshots:
             if row["status"] not in {"available", "error", "error_deleting"}:
                 raise bad_request(f"Invalid group snapshot: {row['id']} is {row['status']}.")
             for snapshot_row in await groups.get_snapshots(db, row["id"]):
-                await snapshots.move(db, self._service, snapshot_row["id"], SnapshotEvent.FORCE_DELETE)
+                await snapshots.transition(
+                    db, self._service, snapshot_row["id"], SnapshotEvent.FORCE_DELETE
+                )
             await rows.update(db, TABLE, row["id"], {"status": "deleting"})
             await job_queue.add(
                 db,
@@ -183,7 +185,7 @@ class GroupSnapshots:
                 call,
                 "group_snapshot.delete",
                 row["id"],
-                deadline_s=job_queue.REMOVE_S,
+                deadline_s=job_queue.DELETE_DEADLINE_S,
             )
         return ApiResponse(None, 202)
 

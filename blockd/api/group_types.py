@@ -6,7 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, list_response, page
+from blockd.api.listing import Listing, fetch_page, list_response
 from blockd.api.listing import parse_boolean as asked
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import FULL_NAME, as_bool, flag, single_key_body, specs, stripped
@@ -68,19 +68,23 @@ class GroupTypes:
         collection_path, item_path = "/group_types", "/group_types/{group_type_id}"
         specs_path = f"{item_path}/group_specs"
         spec_path = f"{specs_path}/{{key}}"
-        item_body = ObjectSchema({}, least=1)
+        item_body = ObjectSchema({}, min_properties=1)
         return with_project_variants(
             [
                 Route("GET", collection_path, READ, self.list, since=SINCE),
-                Route("POST", collection_path, f"{RULE}:create", self.create, 202, CREATE, since=SINCE),
+                Route(
+                    "POST", collection_path, f"{RULE}:create", self.create, 202, CREATE, since=SINCE
+                ),
                 Route("GET", f"{collection_path}/default", READ, self.default, since=SINCE),
                 Route("GET", item_path, READ, self.show, since=SINCE),
                 Route("PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE, since=SINCE),
                 Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202, since=SINCE),
                 Route("GET", specs_path, f"{SPEC_RULE}:get_all", self.specs, since=SINCE),
                 Route("POST", specs_path, f"{SPEC_RULE}:create", self.add, 202, SPECS, since=SINCE),
-                Route("GET", spec_path, f"{SPEC_RULE}:get", self.item, since=SINCE),
-                Route("PUT", spec_path, f"{SPEC_RULE}:update", self.set, 200, item_body, since=SINCE),
+                Route("GET", spec_path, f"{SPEC_RULE}:get", self.show_spec, since=SINCE),
+                Route(
+                    "PUT", spec_path, f"{SPEC_RULE}:update", self.set, 200, item_body, since=SINCE
+                ),
                 Route("DELETE", spec_path, f"{SPEC_RULE}:delete", self.unset, 202, since=SINCE),
             ]
         )
@@ -109,7 +113,7 @@ class GroupTypes:
                 else (TABLE.c.is_public.is_(asked(public_filter, "is_public")),)
             )
         async with self._database.read() as db:
-            result_page = await page(db, call, LISTING, *where)
+            result_page = await fetch_page(db, call, LISTING, *where)
         bodies = [format_group_type(call, row) for row in result_page.rows]
         return list_response(call, "group_types", result_page, bodies, counts=False)
 
@@ -127,7 +131,7 @@ class GroupTypes:
             "updated_us": None,
         }
         async with self._database.write() as db:
-            await groups.check_free(db, row["name"])
+            await groups.check_type_name_free(db, row["name"])
             await rows.insert(db, TABLE, row)
         return {"group_type": format_group_type(call, row)}
 
@@ -161,7 +165,7 @@ class GroupTypes:
         async with self._database.write() as db:
             row = await self._get(db, call)
             if "name" in changes:
-                await groups.check_free(db, changes["name"], row["id"])
+                await groups.check_type_name_free(db, changes["name"], row["id"])
             await self._write(db, row, changes)
         return {"group_type": format_group_type(call, {**row, **changes})}
 
@@ -192,7 +196,7 @@ class GroupTypes:
             await self._write(db, row, {"group_specs": {**row["group_specs"], **new_specs}})
         return {"group_specs": new_specs}
 
-    async def item(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_spec(self, call: ApiRequest) -> dict[str, Any]:
         """Show one group spec."""
         key = call.variables["key"]
         async with self._database.read() as db:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.listing import parse_boolean as asked
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import DESCRIPTION, NAME, as_bool, flag, single_key_body, stripped, uuid
@@ -51,11 +51,11 @@ UPDATE = single_key_body(
             "add_volumes": nullable(text(0, 10_000)),
             "remove_volumes": nullable(text(0, 10_000)),
         },
-        least=1,
+        min_properties=1,
         more=False,
     ),
 )
-FROM = ObjectSchema(
+CREATE_FROM_SOURCE = ObjectSchema(
     {
         "name": NAME,
         "description": DESCRIPTION,
@@ -133,12 +133,25 @@ class Groups:
         return with_project_variants(
             [
                 Route("GET", collection_path, "group:get_all", self.list, since=SINCE),
-                Route("GET", f"{collection_path}/detail", "group:get_all", self.detail, since=SINCE),
-                Route("POST", collection_path, "group:create", self.create, 202, CREATE, since=SINCE),
+                Route(
+                    "GET", f"{collection_path}/detail", "group:get_all", self.detail, since=SINCE
+                ),
+                Route(
+                    "POST", collection_path, "group:create", self.create, 202, CREATE, since=SINCE
+                ),
                 Actions(
                     "POST",
                     f"{collection_path}/action",
-                    [Action("create-from-src", "group:create", self.copy, 202, FROM, (3, 14))],
+                    [
+                        Action(
+                            "create-from-src",
+                            "group:create",
+                            self.create_from_source,
+                            202,
+                            CREATE_FROM_SOURCE,
+                            (3, 14),
+                        )
+                    ],
                 ).route,
                 Route("GET", item_path, "group:get", self.show, since=SINCE),
                 Route("PUT", item_path, "group:update", self.update, 202, UPDATE, since=SINCE),
@@ -159,7 +172,7 @@ class Groups:
 
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
-        return await page(db, call, LISTING, *ownership_conditions(call, TABLE))
+        return await fetch_page(db, call, LISTING, *ownership_conditions(call, TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List groups with their IDs and names."""
@@ -231,7 +244,7 @@ class Groups:
             await rows.insert(db, TABLE, row)
         return {"group": format_summary(row)}
 
-    async def copy(self, call: ApiRequest) -> dict[str, Any]:
+    async def create_from_source(self, call: ApiRequest) -> dict[str, Any]:
         """Create a group from a group snapshot or from another group."""
         body = call.body["create-from-src"]
         group_snapshot_id, source_id = body.get("group_snapshot_id"), body.get("source_group_id")
@@ -240,7 +253,9 @@ class Groups:
             raise bad_request("Exactly one of group_snapshot_id and source_group_id must be given.")
         async with self._database.write() as db:
             if group_snapshot_id:
-                group_snapshot = await get_visible_row(db, call, groups.SNAPSHOTS, group_snapshot_id, "Group snapshot")
+                group_snapshot = await get_visible_row(
+                    db, call, groups.SNAPSHOTS, group_snapshot_id, "Group snapshot"
+                )
                 source = await get_group(db, group_snapshot["group_id"])
                 volume_bodies = [
                     {"snapshot_id": member["id"], "volume_type": member["volume_type_id"]}
@@ -268,7 +283,12 @@ class Groups:
             for volume_body in volume_bodies:
                 await create_volume.begin(db, self._service, call, volume_body, group_id=row["id"])
             await job_queue.add(
-                db, self._service, call, "group.await", row["id"], deadline_s=create_volume.COPY_S
+                db,
+                self._service,
+                call,
+                "group.await",
+                row["id"],
+                deadline_s=create_volume.COPY_DEADLINE_S,
             )
         return {"group": format_summary(row)}
 
@@ -278,7 +298,10 @@ class Groups:
         changes: Row = {
             name: stripped(body[name]) for name in ("name", "description") if name in body
         }
-        added_ids, removed_ids = split_ids(body.get("add_volumes")), split_ids(body.get("remove_volumes"))
+        added_ids, removed_ids = (
+            split_ids(body.get("add_volumes")),
+            split_ids(body.get("remove_volumes")),
+        )
         if set(added_ids) & set(removed_ids):
             raise bad_request("A volume cannot be both added and removed.")
         async with self._database.write() as db:
@@ -286,16 +309,16 @@ class Groups:
             if row["status"] != "available":
                 raise bad_request(f"Invalid group: {row['id']} is {row['status']}.")
             for name in added_ids:
-                await self._join(db, call, row, name)
+                await self._add_volume(db, call, row, name)
             for name in removed_ids:
                 volume = await get_visible_row(db, call, volumes.TABLE, name, "Volume")
                 if volume["group_id"] != row["id"]:
                     raise bad_request(f"Volume {name} is not in group {row['id']}.")
                 volumes.check_status(volume, "available", "in-use", "error", "error_deleting")
-                await volumes.change(db, self._service, name, group_id=None)
-            await groups.change(db, self._service, row["id"], **changes)
+                await volumes.update(db, self._service, name, group_id=None)
+            await groups.update(db, self._service, row["id"], **changes)
 
-    async def _join(self, db: Connection, call: ApiRequest, row: Row, name: str) -> None:
+    async def _add_volume(self, db: Connection, call: ApiRequest, row: Row, name: str) -> None:
         volume = await get_visible_row(db, call, volumes.TABLE, name, "Volume")
         if volume["group_id"] == row["id"]:
             return
@@ -306,7 +329,7 @@ class Groups:
         volumes.check_status(volume, "available", "in-use")
         if volume["volume_type_id"] not in row["volume_types"]:
             raise bad_request(f"Group {row['id']} does not support the volume type of {name}.")
-        await volumes.change(db, self._service, name, group_id=row["id"])
+        await volumes.update(db, self._service, name, group_id=row["id"])
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Delete a group, and its volumes if `delete-volumes` is set."""
@@ -322,11 +345,16 @@ class Groups:
                 raise bad_request("Cannot delete a group that has group snapshots.")
             for member in members:
                 ungrouped = {**member, "group_id": None}
-                await delete_volume.check(db, self._service, call, ungrouped)
+                await delete_volume.check_deletable(db, self._service, call, ungrouped)
                 await volumes.begin(db, self._service, member, VolumeEvent.DELETE)
-            await groups.change(db, self._service, row["id"], status="deleting")
+            await groups.update(db, self._service, row["id"], status="deleting")
             await job_queue.add(
-                db, self._service, call, "group.delete", row["id"], deadline_s=job_queue.REMOVE_S
+                db,
+                self._service,
+                call,
+                "group.delete",
+                row["id"],
+                deadline_s=job_queue.DELETE_DEADLINE_S,
             )
         return ApiResponse(None, 202)
 
@@ -337,7 +365,7 @@ class Groups:
             raise bad_request(f"Must specify a valid status: {status[:80]}")
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await groups.change(db, self._service, row["id"], status=status)
+            await groups.update(db, self._service, row["id"], status=status)
 
     async def replicate(self, call: ApiRequest) -> None:
         """Reject a group replication action with 501.

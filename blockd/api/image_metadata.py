@@ -54,7 +54,7 @@ class ImageMetadata:
             new_items = call.body["os-set_image_metadata"]["metadata"]
             new = {**(row["image_metadata"] or {}), **new_items}
             metadata(new, "metadata")
-            await volumes.change(db, self._service, row["id"], image_metadata=new)
+            await volumes.update(db, self._service, row["id"], image_metadata=new)
         return {"metadata": new}
 
     async def unset(self, call: ApiRequest) -> None:
@@ -66,7 +66,7 @@ class ImageMetadata:
             if key not in old:
                 raise Fault(404, f"Metadata item {key[:80]} was not found.")
             remaining = {name: value for name, value in old.items() if name != key}
-            await volumes.change(db, self._service, row["id"], image_metadata=remaining)
+            await volumes.update(db, self._service, row["id"], image_metadata=remaining)
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show all image metadata of the volume."""

@@ -117,7 +117,7 @@ def sort_order(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[Any]
     return order
 
 
-def conditions(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[bool]]:
+def filter_conditions(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[bool]]:
     """Return SQL conditions for the query filters that the listing supports."""
     clauses: list[sa.ColumnElement[bool]] = []
     for field, value in call.query.fields:
@@ -145,7 +145,7 @@ def _equal(column: sa.Column[Any], value: str, field: str) -> sa.ColumnElement[b
     return column == value
 
 
-async def page(
+async def fetch_page(
     db: Connection, call: ApiRequest, listing: Listing, *where: sa.ColumnElement[bool]
 ) -> Page:
     """Return the requested page of rows that match `where` and the query filters.
@@ -158,7 +158,7 @@ async def page(
     metadata_filters = parse_metadata_filters(call, listing)
     statement = (
         sa.select(listing.table.c.id, *(listing.table.c[name] for name in metadata_filters))
-        .where(*where, *conditions(call, listing))
+        .where(*where, *filter_conditions(call, listing))
         .order_by(*sort_order(call, listing))
     )
     ids = [

@@ -53,7 +53,7 @@ SNAPSHOT = single_key_body(
         ["ref", "volume_id"],
     ),
 )
-SUMMARY = ("reference", "size", "safe_to_manage", "source_reference")
+SUMMARY_FIELDS = ("reference", "size", "safe_to_manage", "source_reference")
 PAGE_MAX = 1000
 SORTS: dict[str, Callable[[dict[str, Any]], Any]] = {
     "size": itemgetter("size"),
@@ -69,7 +69,10 @@ class Management:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        manage_rule, list_rule = "volume_extension:volume_manage", "volume_extension:list_manageable"
+        manage_rule, list_rule = (
+            "volume_extension:volume_manage",
+            "volume_extension:list_manageable",
+        )
         snapshot_rule = "snapshot_extension:snapshot_manage"
         list_snapshots_rule = "snapshot_extension:list_manageable"
         route_list = []
@@ -81,9 +84,13 @@ class Management:
             ]
         for path, since in (("/os-snapshot-manage", (3, 0)), ("/manageable_snapshots", (3, 8))):
             route_list += [
-                Route("POST", path, snapshot_rule, self.manage_snapshot, 202, SNAPSHOT, since=since),
+                Route(
+                    "POST", path, snapshot_rule, self.manage_snapshot, 202, SNAPSHOT, since=since
+                ),
                 Route("GET", path, list_snapshots_rule, self.snapshots, since=since),
-                Route("GET", f"{path}/detail", list_snapshots_rule, self.snapshots_detail, since=since),
+                Route(
+                    "GET", f"{path}/detail", list_snapshots_rule, self.snapshots_detail, since=since
+                ),
             ]
         return with_project_variants(route_list)
 
@@ -102,7 +109,7 @@ class Management:
         """Bring an unmanaged snapshot in the volume library under management."""
         call.allow(of={"project_id": caller_project_id(call)})
         body = call.part("snapshot")
-        info = await manage_existing.in_library(self._service, body["volume_id"])
+        info = await manage_existing.describe_volume(self._service, body["volume_id"])
         async with self._database.write() as db:
             row = await manage_existing.manage_snapshot(db, self._service, call, body, info)
         return {"snapshot": snapshot_shown(call, row)}
@@ -174,4 +181,4 @@ def sort_entries(entries: list[dict[str, Any]], sort: str) -> list[dict[str, Any
 
 def format_summary(row: dict[str, Any]) -> dict[str, Any]:
     """Return the summary fields of a manageable volume or snapshot."""
-    return {name: row[name] for name in SUMMARY if name in row}
+    return {name: row[name] for name in SUMMARY_FIELDS if name in row}

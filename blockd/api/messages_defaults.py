@@ -14,7 +14,7 @@ from blockd.access import get_authorized_row, target_project_id
 from blockd.api import attachments as attachments_api
 from blockd.api import snapshots as snapshots_api
 from blockd.api import volumes as volumes_api
-from blockd.api.listing import Listing, list_response, ownership_conditions, page
+from blockd.api.listing import Listing, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import links, with_project_variants
 from blockd.api.schemas import single_key_body
 from blockd.db import messages, volume_types, volumes
@@ -89,7 +89,7 @@ class Messages:
         """List the messages of a project."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
-            result_page = await page(
+            result_page = await fetch_page(
                 db, call, MESSAGES, *ownership_conditions(call, messages.TABLE)
             )
         bodies = [self._format_message(call, row) for row in result_page.rows]
@@ -157,7 +157,9 @@ class DefaultTypes:
             [
                 Route("GET", "/default-types", f"{RULE}_get_all", self.list, since=since),
                 Route("GET", item_path, f"{RULE}_get", self.show, since=since),
-                Route("PUT", item_path, f"{RULE}_set_or_update", self.set, 200, DEFAULT, since=since),
+                Route(
+                    "PUT", item_path, f"{RULE}_set_or_update", self.set, 200, DEFAULT, since=since
+                ),
                 Route("DELETE", item_path, f"{RULE}_unset", self.unset, 204, since=since),
             ]
         )
@@ -190,7 +192,9 @@ class DefaultTypes:
         call.allow()
         target_id, table = target_project_id(call), volume_types.DEFAULT
         async with self._database.write() as db:
-            type_row = await volume_types.get_usable(db, call, call.part("default_type")["volume_type"])
+            type_row = await volume_types.get_usable(
+                db, call, call.part("default_type")["volume_type"]
+            )
             await rows.delete(db, table, table.c.project_id == target_id)
             await rows.insert(db, table, {"project_id": target_id, "type_id": type_row["id"]})
         return {"default_type": {"project_id": target_id, "volume_type_id": type_row["id"]}}
@@ -210,11 +214,14 @@ class VolumeEncryption:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        collection_path, rule = "/volumes/{volume_id}/encryption", "volume_extension:volume_encryption_metadata"
+        collection_path, rule = (
+            "/volumes/{volume_id}/encryption",
+            "volume_extension:volume_encryption_metadata",
+        )
         return with_project_variants(
             [
                 Route("GET", collection_path, rule, self.show),
-                Route("GET", f"{collection_path}/{{name}}", rule, self.item),
+                Route("GET", f"{collection_path}/{{name}}", rule, self.show_item),
             ]
         )
 
@@ -238,7 +245,7 @@ class VolumeEncryption:
             "control_location": specs.get("control_location"),
         }
 
-    async def item(self, call: ApiRequest) -> ApiResponse:
+    async def show_item(self, call: ApiRequest) -> ApiResponse:
         """Show one encryption metadata value as plain text."""
         encryption, name = await self.show(call), call.variables["name"]
         if name not in encryption:

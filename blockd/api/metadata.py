@@ -22,10 +22,10 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 METADATA_BODY = single_key_body("metadata", metadata)
-SINGLE = single_key_body("meta", metadata)
+ITEM_BODY = single_key_body("meta", metadata)
 
 
-class Kind(NamedTuple):
+class MetadataResource(NamedTuple):
     """A resource type that has metadata, with its table and policy rule names."""
 
     plural: str
@@ -37,7 +37,7 @@ class Kind(NamedTuple):
     delete: str
 
 
-VOLUMES = Kind(
+VOLUMES = MetadataResource(
     "volumes",
     "Volume",
     volumes.TABLE,
@@ -46,7 +46,7 @@ VOLUMES = Kind(
     "volume:update_volume_metadata",
     "volume:delete_volume_metadata",
 )
-SNAPSHOTS = Kind(
+SNAPSHOTS = MetadataResource(
     "snapshots",
     "Snapshot",
     snapshots.TABLE,
@@ -60,13 +60,13 @@ SNAPSHOTS = Kind(
 class Metadata:
     """Handlers for the metadata of one resource type."""
 
-    def __init__(self, service: Service, resource: Kind) -> None:
+    def __init__(self, service: Service, resource: MetadataResource) -> None:
         self._service = service
         self._database = service.database
-        self._kind = resource
+        self._resource = resource
 
     def routes(self) -> list[Route]:
-        resource = self._kind
+        resource = self._resource
         collection_path = f"/{resource.plural}/{{owner_id}}/metadata"
         item_path = f"{collection_path}/{{key}}"
         return with_project_variants(
@@ -75,7 +75,7 @@ class Metadata:
                 Route("POST", collection_path, resource.create, self.add, 200, METADATA_BODY),
                 Route("PUT", collection_path, resource.update, self.replace, 200, METADATA_BODY),
                 Route("GET", item_path, resource.get, self.show),
-                Route("PUT", item_path, resource.update, self.set, 200, SINGLE),
+                Route("PUT", item_path, resource.update, self.set, 200, ITEM_BODY),
                 Route("DELETE", item_path, resource.delete, self.remove, 200),
             ]
         )
@@ -83,13 +83,13 @@ class Metadata:
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
         owner_id = call.variables["owner_id"]
         return await get_authorized_row(
-            db, call, self._kind.table, owner_id, self._kind.display_name
+            db, call, self._resource.table, owner_id, self._resource.display_name
         )
 
     async def _write(self, db: Connection, row: Row, new: dict[str, str]) -> None:
         metadata(new, "metadata")
         changes = {"metadata": new, "updated_us": self._service.now_us()}
-        await rows.update(db, self._kind.table, row["id"], changes)
+        await rows.update(db, self._resource.table, row["id"], changes)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Show all metadata."""

@@ -7,7 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, list_response, page
+from blockd.api.listing import Listing, fetch_page, list_response
 from blockd.api.listing import parse_boolean as asked
 from blockd.api.paths import links, with_project_variants
 from blockd.api.schemas import FULL_NAME, single_key_body, specs
@@ -27,7 +27,7 @@ TYPES = volume_types.TABLE
 RULE = "volume_extension:qos_specs_manage"
 CONSUMERS = ("front-end", "back-end", "both")
 CREATE = single_key_body("qos_specs", ObjectSchema({"name": FULL_NAME}, ["name"]))
-UPDATE = single_key_body("qos_specs", ObjectSchema({}, least=1))
+UPDATE = single_key_body("qos_specs", ObjectSchema({}, min_properties=1))
 DELETE_KEYS = single_key_body("keys", array(text(1, 255)))
 LISTING = Listing(
     TABLE,
@@ -41,7 +41,7 @@ def format_qos_specs(row: Row) -> dict[str, Any]:
     return {name: row[name] for name in ("id", "name", "consumer", "specs")}
 
 
-def split(body: Row) -> tuple[str | None, dict[str, str]]:
+def split_consumer(body: Row) -> tuple[str | None, dict[str, str]]:
     """Split a flat `qos_specs` body into its consumer and its specs.
 
     Raises:
@@ -72,7 +72,12 @@ class QosSpecs:
                 Route("PUT", item_path, f"{RULE}:update", self.update, 200, UPDATE),
                 Route("DELETE", item_path, f"{RULE}:delete", self.delete, 202),
                 Route(
-                    "PUT", f"{item_path}/delete_keys", f"{RULE}:update", self.unset, 202, DELETE_KEYS
+                    "PUT",
+                    f"{item_path}/delete_keys",
+                    f"{RULE}:update",
+                    self.unset,
+                    202,
+                    DELETE_KEYS,
                 ),
                 Route("GET", f"{item_path}/associations", f"{RULE}:get_all", self.associations),
                 Route("GET", f"{item_path}/associate", f"{RULE}:update", self.associate, 202),
@@ -99,7 +104,7 @@ class QosSpecs:
         """List all QoS specs."""
         call.allow()
         async with self._database.read() as db:
-            result_page = await page(db, call, LISTING)
+            result_page = await fetch_page(db, call, LISTING)
         return list_response(
             call, "qos_specs", result_page, map(format_qos_specs, result_page.rows), counts=False
         )
@@ -108,7 +113,7 @@ class QosSpecs:
         """Create QoS specs."""
         call.allow()
         body = call.part("qos_specs")
-        consumer, spec_values = split(body)
+        consumer, spec_values = split_consumer(body)
         row: Row = {
             "id": self._service.new_id(),
             "name": body["name"].strip(),
@@ -131,7 +136,7 @@ class QosSpecs:
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Add or update keys in QoS specs."""
         body = call.part("qos_specs")
-        consumer, spec_values = split(body)
+        consumer, spec_values = split_consumer(body)
         async with self._database.write() as db:
             row = await self._get(db, call)
             changes = {
@@ -200,7 +205,9 @@ class QosSpecs:
             row = await self._get(db, call)
             type_row = await self._type(db, call)
             if type_row["qos_id"] not in {None, row["id"]}:
-                raise bad_request(f"Type {type_row['id']} is already associated with other QoS specs.")
+                raise bad_request(
+                    f"Type {type_row['id']} is already associated with other QoS specs."
+                )
             await rows.update(db, TYPES, type_row["id"], {"qos_id": row["id"]})
         return ApiResponse(None, 202)
 
@@ -210,7 +217,9 @@ class QosSpecs:
             row = await self._get(db, call)
             type_row = await self._type(db, call)
             if type_row["qos_id"] != row["id"]:
-                raise Fault(400, f"Type {type_row['id']} is not associated with QoS specs {row['id']}.")
+                raise Fault(
+                    400, f"Type {type_row['id']} is not associated with QoS specs {row['id']}."
+                )
             await rows.update(db, TYPES, type_row["id"], {"qos_id": None})
         return ApiResponse(None, 202)
 

@@ -7,7 +7,7 @@ from typing import Any
 from blockd.access import target_project_id
 from blockd.api.listing import parse_boolean as asked
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import number, single_key_body
+from blockd.api.schemas import parse_integer, single_key_body
 from blockd.db import quotas
 from blockd.service import Service
 from core.api.call import ApiRequest
@@ -47,7 +47,7 @@ def parse_limits(body: dict[str, Any], current_limits: dict[str, int]) -> dict[s
             continue
         if name not in current_limits:
             raise bad_request(f"Bad key(s) in quota set: {name[:80]}")
-        new_limits[name] = number(value, name, -1, LIMIT_MAX)
+        new_limits[name] = parse_integer(value, name, -1, LIMIT_MAX)
     return new_limits
 
 

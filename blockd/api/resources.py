@@ -18,7 +18,7 @@ from blockd.api.metadata import snapshot_metadata, volume_metadata
 from blockd.api.qos import QosSpecs
 from blockd.api.quotas import Limits, QuotaClasses, QuotaSets
 from blockd.api.snapshots import Snapshots
-from blockd.api.transfers import new_transfers, old_transfers
+from blockd.api.transfers import current_transfers, legacy_transfers
 from blockd.api.volume_actions import VolumeActions
 from blockd.api.volume_types import VolumeTypes
 from blockd.api.volumes import Volumes
@@ -37,8 +37,8 @@ RESOURCES: tuple[Callable[[Service], Any], ...] = (
     snapshot_metadata,
     Management,
     Attachments,
-    old_transfers,
-    new_transfers,
+    legacy_transfers,
+    current_transfers,
     Backups,
     GroupTypes,
     Groups,

@@ -52,12 +52,12 @@ def integer(minimum: int, maximum: int) -> Check:
     """Return a validator for an integer in a range, also accepted as a string."""
 
     def check(value: Any, where: str) -> None:
-        number(value, where, minimum, maximum)
+        parse_integer(value, where, minimum, maximum)
 
     return check
 
 
-def number(value: Any, where: str, minimum: int, maximum: int) -> int:
+def parse_integer(value: Any, where: str, minimum: int, maximum: int) -> int:
     """Parse an integer or numeric string and check that it is within the range.
 
     Raises:

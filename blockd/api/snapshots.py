@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import (
     DESCRIPTION,
@@ -27,7 +27,7 @@ from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from core.api.schema import Attributes, ObjectSchema, any_value, nullable, text
 from core.sql import rows
-from core.sql.database import Connection, changed, happened
+from core.sql.database import Connection, changed, record_event
 from core.sql.rows import Row
 
 NAMES: Attributes = {
@@ -49,7 +49,7 @@ CREATE = single_key_body(
         more=False,
     ),
 )
-UPDATE = single_key_body("snapshot", ObjectSchema(NAMES, least=1, more=False))
+UPDATE = single_key_body("snapshot", ObjectSchema(NAMES, min_properties=1, more=False))
 FILTERS = {
     "name": "name",
     "display_name": "name",
@@ -69,7 +69,7 @@ SORTS = {
 }
 LISTING = Listing(snapshots.TABLE, FILTERS, SORTS)
 # Statuses that an external snapshot driver may report, keyed by the current status.
-REPORTED = {
+REPORTABLE_STATUSES = {
     "creating": ("creating", "available", "error"),
     "deleting": ("deleting", "error_deleting"),
 }
@@ -127,7 +127,7 @@ class Snapshots:
             Action(
                 "os-update_snapshot_status",
                 update,
-                self.report,
+                self.update_status,
                 202,
                 ObjectSchema({"status": text(1, 255), "progress": any_value}, ["status"]),
             ),
@@ -156,7 +156,7 @@ class Snapshots:
         if call.microversion >= (3, 65):
             extra_filters = {"consumes_quota": "consumes_quota"}
             listing = listing._replace(filters={**FILTERS, **extra_filters})
-        return await page(db, call, listing, *ownership_conditions(call, snapshots.TABLE))
+        return await fetch_page(db, call, listing, *ownership_conditions(call, snapshots.TABLE))
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List snapshots without the extended attributes."""
@@ -213,7 +213,7 @@ class Snapshots:
                     changes[name] = stripped(body[key])
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await snapshots.change(db, self._service, row["id"], **changes)
+            await snapshots.update(db, self._service, row["id"], **changes)
             row = await snapshots.get(db, row["id"])
         return {"snapshot": format_snapshot(call, row)}
 
@@ -239,15 +239,15 @@ class Snapshots:
             row = await self._row(db, call)
             if status != "deleting":
                 await job_queue.cancel_queued(db, row["id"], "snapshot.delete")
-            await snapshots.change(db, self._service, row["id"], status=status)
+            await snapshots.update(db, self._service, row["id"], status=status)
 
-    async def report(self, call: ApiRequest) -> None:
+    async def update_status(self, call: ApiRequest) -> None:
         """Record the snapshot status and progress that an external service reports."""
         body = call.body["os-update_snapshot_status"]
         progress = body.get("progress")
         async with self._database.write() as db:
             row = await self._row(db, call)
-            if body["status"] not in REPORTED.get(row["status"], ()):
+            if body["status"] not in REPORTABLE_STATUSES.get(row["status"], ()):
                 raise bad_request(
                     f"Snapshot status cannot change from {row['status']} to {body['status'][:80]}."
                 )
@@ -257,7 +257,7 @@ class Snapshots:
                 if not percent.isdecimal() or len(percent) > 3 or int(percent) > 100:
                     raise bad_request("progress must be a percentage")
                 changes["progress"] = f"{int(percent)}%"
-            await snapshots.change(db, self._service, row["id"], **changes)
+            await snapshots.update(db, self._service, row["id"], **changes)
 
     async def unmanage(self, call: ApiRequest) -> None:
         """Unmanage a snapshot: delete its row but keep it in the volume library."""
@@ -273,4 +273,4 @@ class Snapshots:
                 raise bad_request("The volume was reimaged after the snapshot was created.")
             await rows.delete(db, snapshots.TABLE, snapshots.TABLE.c.id == row["id"])
             changed(db, "snapshot", row["id"])
-            happened(db, "snapshot", "delete", row)
+            record_event(db, "snapshot", "delete", row)

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from blockd.access import caller_project_id, get_authorized_row
-from blockd.api.listing import Listing, Page, list_response, ownership_conditions, page
+from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import links, with_project_variants
 from blockd.api.schemas import NAME, as_bool, flag, single_key_body, stripped, uuid
 from blockd.db import quotas, references, snapshots, volumes
@@ -31,12 +31,12 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = transfer.transfer
-OLD, NEW = "os-volume-transfer", "volume-transfers"
+LEGACY_PATH, CURRENT_PATH = "os-volume-transfer", "volume-transfers"
 KEY_BYTES = 16
-OFFER = {"volume_id": uuid, "name": NAME}
-CREATE_OLD = single_key_body("transfer", ObjectSchema(OFFER, ["volume_id"], more=False))
-CREATE_NEW = single_key_body(
-    "transfer", ObjectSchema({**OFFER, "no_snapshots": flag}, ["volume_id"], more=False)
+ATTRIBUTES = {"volume_id": uuid, "name": NAME}
+CREATE_LEGACY = single_key_body("transfer", ObjectSchema(ATTRIBUTES, ["volume_id"], more=False))
+CREATE = single_key_body(
+    "transfer", ObjectSchema({**ATTRIBUTES, "no_snapshots": flag}, ["volume_id"], more=False)
 )
 ACCEPT = single_key_body(
     "accept", ObjectSchema({"auth_key": text(1, 255)}, ["auth_key"], more=False)
@@ -66,7 +66,7 @@ def format_summary(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
 def format_transfer(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     """Format a transfer in detail."""
     body = {**format_summary(call, row, path), "created_at": format_time(row["created_us"])}
-    if path == NEW and call.microversion >= (3, 55):
+    if path == CURRENT_PATH and call.microversion >= (3, 55):
         body["no_snapshots"] = row["no_snapshots"]
     if call.microversion >= (3, 57):
         body["source_project_id"] = row["project_id"]
@@ -99,14 +99,28 @@ class Transfers:
     def routes(self) -> list[Route]:
         collection_path = f"/{self._path}"
         item_path = f"{collection_path}/{{transfer_id}}"
-        since = (3, 55) if self._path == NEW else (3, 0)
-        body = CREATE_NEW if self._path == NEW else CREATE_OLD
+        since = (3, 55) if self._path == CURRENT_PATH else (3, 0)
+        body = CREATE if self._path == CURRENT_PATH else CREATE_LEGACY
         accept = "volume:accept_transfer"
         return with_project_variants(
             [
                 Route("GET", collection_path, "volume:get_all_transfers", self.list, since=since),
-                Route("GET", f"{collection_path}/detail", "volume:get_all_transfers", self.detail, since=since),
-                Route("POST", collection_path, "volume:create_transfer", self.create, 202, body, since=since),
+                Route(
+                    "GET",
+                    f"{collection_path}/detail",
+                    "volume:get_all_transfers",
+                    self.detail,
+                    since=since,
+                ),
+                Route(
+                    "POST",
+                    collection_path,
+                    "volume:create_transfer",
+                    self.create,
+                    202,
+                    body,
+                    since=since,
+                ),
                 Route("GET", item_path, "volume:get_transfer", self.show, since=since),
                 Route("DELETE", item_path, "volume:delete_transfer", self.delete, 202, since=since),
                 Route("POST", f"{item_path}/accept", accept, self.accept, 202, ACCEPT, since=since),
@@ -116,7 +130,7 @@ class Transfers:
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
         where = ownership_conditions(call, TABLE, TABLE.c.accepted.is_(False))
-        return await page(db, call, LISTING, *where)
+        return await fetch_page(db, call, LISTING, *where)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the pending transfers of a project."""
@@ -182,7 +196,7 @@ class Transfers:
                 "accepted": False,
                 "created_us": self._service.now_us(),
             }
-            await volumes.begin(db, self._service, volume, VolumeEvent.OFFER)
+            await volumes.begin(db, self._service, volume, VolumeEvent.BEGIN_TRANSFER)
             await rows.insert(db, TABLE, row)
         return {"transfer": {**format_transfer(call, row, self._path), "auth_key": key}}
 
@@ -193,7 +207,9 @@ class Transfers:
                 db, call, TABLE, call.variables["transfer_id"], "Transfer"
             )
             if not row["accepted"]:
-                await volumes.move(db, self._service, row["volume_id"], VolumeEvent.OFFER_OVER)
+                await volumes.transition(
+                    db, self._service, row["volume_id"], VolumeEvent.END_TRANSFER
+                )
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
         return ApiResponse(None, 202)
 
@@ -201,7 +217,7 @@ class Transfers:
         """Accept a transfer, subject to the quota of the accepting project."""
         project_id = caller_project_id(call)
         call.allow(of={"project_id": project_id})
-        call.absence_is_open = True
+        call.not_found_is_public = True
         name, key = call.variables["transfer_id"], call.part("accept")["auth_key"]
         async with self._database.write() as db:
             row = await rows.by_id(db, TABLE, name)
@@ -229,16 +245,18 @@ class Transfers:
             await quotas.check(db, project_id, quota_deltas, type_name)
         owner = {"project_id": project_id, "user_id": user_id}
         owned_since = {"owned_us": self._service.now_us()}
-        await volumes.begin(db, self._service, volume, VolumeEvent.OFFER_OVER, **owner, **owned_since)
+        await volumes.begin(
+            db, self._service, volume, VolumeEvent.END_TRANSFER, **owner, **owned_since
+        )
         for snapshot_row in snapshot_rows:
-            await snapshots.change(db, self._service, snapshot_row["id"], **owner)
+            await snapshots.update(db, self._service, snapshot_row["id"], **owner)
 
 
-def old_transfers(service: Service) -> Transfers:
+def legacy_transfers(service: Service) -> Transfers:
     """Create the transfer handlers for `/os-volume-transfer`."""
-    return Transfers(service, OLD)
+    return Transfers(service, LEGACY_PATH)
 
 
-def new_transfers(service: Service) -> Transfers:
+def current_transfers(service: Service) -> Transfers:
     """Create the transfer handlers for `/volume-transfers`."""
-    return Transfers(service, NEW)
+    return Transfers(service, CURRENT_PATH)

@@ -21,7 +21,7 @@ from blockd.operations import (
     reimage,
     upload_to_image,
 )
-from blockd.operations.copy_volume import owner_of
+from blockd.operations.copy_volume import get_last_owner
 from blockd.service import Service
 from blockd.states import STATUSES, SnapshotEvent, VolumeEvent
 from core.api.action import Action, Actions
@@ -39,7 +39,7 @@ RESET = ObjectSchema(
         "attach_status": nullable(choice("attached", "detached")),
         "migration_status": nullable(text(0, 255)),
     },
-    least=1,
+    min_properties=1,
     more=False,
 )
 EXTEND = single_key_body("new_size", integer(1, create_volume.GIB_MAX))
@@ -121,7 +121,7 @@ class VolumeActions:
             Action(
                 "os-extend_volume_completion",
                 f"{ADMIN}:extend_volume_completion",
-                self.extended,
+                self.complete_extend,
                 202,
                 completion,
                 since=(3, 71),
@@ -161,7 +161,7 @@ class VolumeActions:
                 db, self._service, call, job_kind, row["id"], deadline_s=deadline_s, size=size
             )
 
-    async def extended(self, call: ApiRequest) -> None:
+    async def complete_extend(self, call: ApiRequest) -> None:
         """Reject the compute service's completion report for an extend.
 
         An extend completes before the compute service is notified, so no volume waits for this
@@ -206,18 +206,21 @@ class VolumeActions:
                     "The multiattach setting of an attached volume cannot be changed."
                 )
             project_id = row["project_id"]
-            quota_deltas = {f"volumes_{new_type['name']}": 1, f"gigabytes_{new_type['name']}": row["size"]}
+            quota_deltas = {
+                f"volumes_{new_type['name']}": 1,
+                f"gigabytes_{new_type['name']}": row["size"],
+            }
             await quotas.check(db, project_id, quota_deltas)
             changes = {"volume_type_id": new_type["id"], "multiattach": multiattach}
-            await volumes.change(db, self._service, row["id"], **changes)
+            await volumes.update(db, self._service, row["id"], **changes)
 
     async def revert(self, call: ApiRequest) -> None:
         """Revert a volume to its latest snapshot."""
         async with self._database.read() as db:
-            row, _ = await self._revertible(db, call)
-        owner = await owner_of(self._service.volumes, row["engine_id"])
+            row, _ = await self._get_revert_rows(db, call)
+        owner = await get_last_owner(self._service.volumes, row["engine_id"])
         async with self._database.write() as db:
-            row, newest = await self._revertible(db, call)
+            row, newest = await self._get_revert_rows(db, call)
             await volumes.begin(db, self._service, row, VolumeEvent.REVERT)
             await snapshots.begin(db, self._service, newest, SnapshotEvent.REVERT)
             await job_queue.add(
@@ -232,7 +235,7 @@ class VolumeActions:
                 owner=owner,
             )
 
-    async def _revertible(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _get_revert_rows(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the volume and its latest snapshot, which must be the requested one.
 
         Raises:
@@ -270,7 +273,7 @@ class VolumeActions:
         bootable = as_bool(call.body["os-set_bootable"]["bootable"])
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await volumes.change(db, self._service, row["id"], bootable=bootable)
+            await volumes.update(db, self._service, row["id"], bootable=bootable)
 
     async def set_readonly(self, call: ApiRequest) -> None:
         """Set whether attachments of the volume are read-only."""
@@ -278,7 +281,7 @@ class VolumeActions:
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available")
-            await volumes.change(db, self._service, row["id"], read_only=read_only)
+            await volumes.update(db, self._service, row["id"], read_only=read_only)
 
     async def upload(self, call: ApiRequest) -> dict[str, Any]:
         """Upload the volume as an image."""
@@ -297,12 +300,14 @@ class VolumeActions:
             changes["status"] = body["status"].lower()
         if "migration_status" in body:
             migration_status = body["migration_status"]
-            changes["migration_status"] = None if migration_status in {None, "none"} else migration_status[:64]
+            changes["migration_status"] = (
+                None if migration_status in {None, "none"} else migration_status[:64]
+            )
         detached = body.get("attach_status") == "detached"
         async with self._database.read() as db:
             row = await self._row(db, call)
             attachment_rows = await volumes.get_attachments(db, row["id"]) if detached else []
-            await attachments.check_no_server(db, self._service, call, *attachment_rows)
+            await attachments.check_not_used_by_server(db, self._service, call, *attachment_rows)
         # Close each export, so that no client writes through a deleted attachment.
         for attachment_row in attachment_rows:
             await export_placement.close_export(self._service, attachment_row)
@@ -312,7 +317,7 @@ class VolumeActions:
             if changes.get("status", "deleting") != "deleting":
                 await job_queue.cancel_queued(db, row["id"], "volume.delete")
                 await job_queue.check_idle(db, row["group_id"] or "", "group.delete")
-            await volumes.change(db, self._service, row["id"], **changes)
+            await volumes.update(db, self._service, row["id"], **changes)
 
     async def force_delete(self, call: ApiRequest) -> None:
         """Delete a volume regardless of its status."""

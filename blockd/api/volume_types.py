@@ -8,7 +8,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, Page, list_response, page
+from blockd.api.listing import Listing, Page, fetch_page, list_response
 from blockd.api.listing import parse_boolean as asked
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import FULL_NAME, LONG_TEXT, as_bool, flag, single_key_body, specs, stripped
@@ -60,13 +60,13 @@ def format_volume_type(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
     target = {"project_id": call.identity.project_id}
     if call.is_allowed("volume_extension:access_types_extra_specs", of=target):
-        body["extra_specs"] = readable(call, row["extra_specs"])
+        body["extra_specs"] = visible_extra_specs(call, row["extra_specs"])
     if call.is_allowed("volume_extension:access_types_qos_specs_id", of=target):
         body["qos_specs_id"] = row["qos_id"]
     return body
 
 
-USER_VISIBLE = (
+USER_VISIBLE_SPECS = (
     "RESKEY:availability_zones",
     "multiattach",
     "replication_enabled",
@@ -74,11 +74,11 @@ USER_VISIBLE = (
 )
 
 
-def readable(call: ApiRequest, extra_specs: dict[str, str]) -> dict[str, str]:
+def visible_extra_specs(call: ApiRequest, extra_specs: dict[str, str]) -> dict[str, str]:
     """Return the extra specs that the caller may read."""
     if call.is_allowed("volume_extension:types_extra_specs:read_sensitive"):
         return extra_specs
-    return {name: extra_specs[name] for name in USER_VISIBLE if name in extra_specs}
+    return {name: extra_specs[name] for name in USER_VISIBLE_SPECS if name in extra_specs}
 
 
 class VolumeTypes:
@@ -125,11 +125,11 @@ class VolumeTypes:
             ]
         )
 
-    def _allow(self, call: ApiRequest) -> None:
+    def _authorize(self, call: ApiRequest) -> None:
         call.allow(of={"project_id": call.identity.project_id})
 
     async def _get(self, db: Connection, call: ApiRequest) -> Row:
-        self._allow(call)
+        self._authorize(call)
         return await volume_types.get(db, call, call.variables["type_id"])
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -137,10 +137,10 @@ class VolumeTypes:
 
         An administrator can use `is_public` to list private types or all types.
         """
-        self._allow(call)
+        self._authorize(call)
         where = self._visibility_conditions(call)
         async with self._database.read() as db:
-            result_page = await page(db, call, LISTING, *where)
+            result_page = await fetch_page(db, call, LISTING, *where)
         required_specs = spec_filter(call)
         matches = [
             row
@@ -170,7 +170,7 @@ class VolumeTypes:
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a volume type."""
-        self._allow(call)
+        self._authorize(call)
         attributes = call.part("volume_type")
         public = attributes.get(
             "os-volume-type-access:is_public", attributes.get("is_public", True)
@@ -188,7 +188,7 @@ class VolumeTypes:
             "updated_us": None,
         }
         async with self._database.write() as db:
-            await volume_types.check_free(db, name)
+            await volume_types.check_name_free(db, name)
             await rows.insert(db, TABLE, row)
         body = format_volume_type(call, row)
         body.pop("qos_specs_id", None)
@@ -196,7 +196,7 @@ class VolumeTypes:
 
     async def default(self, call: ApiRequest) -> dict[str, Any]:
         """Show the volume type that is used when a create request specifies none."""
-        self._allow(call)
+        self._authorize(call)
         async with self._database.read() as db:
             row = await volume_types.default_for(db, call.identity.project_id)
         return {"volume_type": format_volume_type(call, row)}
@@ -224,7 +224,7 @@ class VolumeTypes:
             if "name" in changes:
                 if row["name"] == volume_types.DEFAULT_NAME != changes["name"]:
                     raise bad_request("The default volume type cannot be renamed.")
-                await volume_types.check_free(db, changes["name"], row["id"])
+                await volume_types.check_name_free(db, changes["name"], row["id"])
             changes["updated_us"] = self._service.now_us()
             await rows.update(db, TABLE, row["id"], changes)
         body = format_volume_type(call, {**row, **changes})

@@ -19,7 +19,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 
-class Context(NamedTuple):
+class ViewContext(NamedTuple):
     """Related data needed to format a set of volumes: type names and attachments."""
 
     service: Service
@@ -27,12 +27,12 @@ class Context(NamedTuple):
     attachments: dict[str, list[Row]]
 
 
-async def load_context(db: Connection, service: Service, volume_rows: Sequence[Row]) -> Context:
+async def load_context(db: Connection, service: Service, volume_rows: Sequence[Row]) -> ViewContext:
     """Load the type names and attachments needed to format the given volumes."""
     by_volume: dict[str, list[Row]] = defaultdict(list)
     for row in await volumes.get_attachments(db, *(row["id"] for row in volume_rows)):
         by_volume[row["volume_id"]].append(row)
-    return Context(service, await quotas.type_names(db), by_volume)
+    return ViewContext(service, await quotas.type_names(db), by_volume)
 
 
 def format_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
@@ -64,7 +64,7 @@ def format_attachment(call: ApiRequest, row: Row) -> dict[str, Any]:
     }
 
 
-def format_detail(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
+def format_detail(call: ApiRequest, row: Row, context: ViewContext) -> dict[str, Any]:
     """Format a volume in detail, as POST and PUT responses return it."""
     admin = call.is_allowed("context_is_admin")
     attached = [
@@ -120,7 +120,7 @@ def _microversion_fields(call: ApiRequest, row: Row, *, admin: bool) -> dict[str
     return fields
 
 
-def format_extended(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
+def format_extended(call: ApiRequest, row: Row, context: ViewContext) -> dict[str, Any]:
     """Format a volume with the extended attributes that GET responses include."""
     body = format_detail(call, row, context)
     if row["image_metadata"]:

@@ -8,7 +8,14 @@ from typing import Any
 import sqlalchemy as sa
 
 from blockd.access import caller_project_id, get_authorized_row, policy_target
-from blockd.api.listing import Listing, Page, conditions, list_response, ownership_conditions, page
+from blockd.api.listing import (
+    Listing,
+    Page,
+    fetch_page,
+    filter_conditions,
+    list_response,
+    ownership_conditions,
+)
 from blockd.api.listing import parse_boolean as asked
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
@@ -129,7 +136,13 @@ class Volumes:
             [
                 Route("GET", collection_path, "volume:get_all", self.list),
                 Route("GET", f"{collection_path}/detail", "volume:get_all", self.detail),
-                Route("GET", f"{collection_path}/summary", "volume:get_all", self.summary, since=(3, 12)),
+                Route(
+                    "GET",
+                    f"{collection_path}/summary",
+                    "volume:get_all",
+                    self.summary,
+                    since=(3, 12),
+                ),
                 Route("POST", collection_path, "volume:create", self.create, 202, CREATE),
                 Route("GET", item_path, "volume:get", self.show),
                 Route("PUT", item_path, "volume:update", self.update, 200, UPDATE),
@@ -140,7 +153,7 @@ class Volumes:
     async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
         where = ownership_conditions(call, volumes.TABLE, *time_conditions(call))
-        return await page(db, call, listing_for(call), *where)
+        return await fetch_page(db, call, listing_for(call), *where)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List volumes with their names and links."""
@@ -166,7 +179,7 @@ class Volumes:
         """Return the count and total size of the matching volumes."""
         call.allow(of={"project_id": call.identity.project_id})
         table = volumes.TABLE
-        where = ownership_conditions(call, table, *conditions(call, listing_for(call)))
+        where = ownership_conditions(call, table, *filter_conditions(call, listing_for(call)))
         async with self._database.read() as db:
             volume_rows = await rows.fetch_all(
                 db, sa.select(table.c.size, table.c.metadata).where(*where)
@@ -251,7 +264,7 @@ class Volumes:
             row = await get_authorized_row(
                 db, call, volumes.TABLE, call.variables["volume_id"], "Volume"
             )
-            await volumes.change(db, self._service, row["id"], **changes)
+            await volumes.update(db, self._service, row["id"], **changes)
             row = await volumes.get(db, row["id"])
             context = await load_context(db, self._service, [row])
         return {"volume": format_detail(call, row, context)}

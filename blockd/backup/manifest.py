@@ -67,7 +67,9 @@ def decode(data: bytes, digest: str | None) -> Manifest:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         raise Corrupt("BadManifest", "the backup's manifest cannot be read") from None
     chunk_count = -(-manifest.size // manifest.chunk_bytes) if manifest.chunk_bytes > 0 else 0
-    is_valid = manifest.format == FORMAT and manifest.chunk_bytes == CHUNK_BYTES and manifest.size > 0
+    is_valid = (
+        manifest.format == FORMAT and manifest.chunk_bytes == CHUNK_BYTES and manifest.size > 0
+    )
     if not is_valid or not all(
         0 <= index < chunk_count and 0 < chunk.length <= manifest.chunk_bytes
         for index, chunk in manifest.chunks.items()
@@ -76,7 +78,7 @@ def decode(data: bytes, digest: str | None) -> Manifest:
     return manifest
 
 
-def check(data: bytes, chunk: Chunk) -> bytes:
+def verify_chunk(data: bytes, chunk: Chunk) -> bytes:
     """Return `data`, or raise Corrupt if its length or digest differs from `chunk`."""
     if len(data) != chunk.length or digest_of(data) != chunk.digest:
         raise Corrupt("BadChunk", f"the backup's object {chunk.name} does not match its digest")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from lxml import etree
 
-from blockd.backup.swift_target import check
+from blockd.backup.swift_target import raise_for_status
 from blockd.settings import BackupTarget
 from core.api.client import Reply
 from core.auth.s3_signature import Account, headers_for, path_of, query_of
@@ -52,13 +52,15 @@ class S3Chunks:
         """Store an object."""
         reply = await self._call("PUT", f"{container}/{name}", data)
         if reply.status == 404:
-            check(await self._call("PUT", ""), "backup bucket")
+            raise_for_status(await self._call("PUT", ""), "backup bucket")
             reply = await self._call("PUT", f"{container}/{name}", data)
-        check(reply, f"object {name}")
+        raise_for_status(reply, f"object {name}")
 
     async def get(self, container: str, name: str) -> bytes:
         """Return the contents of an object."""
-        return check(await self._call("GET", f"{container}/{name}"), f"object {name}").body
+        return raise_for_status(
+            await self._call("GET", f"{container}/{name}"), f"object {name}"
+        ).body
 
     async def names(self, container: str, prefix: str) -> list[str]:
         """Return up to `NAMES_MAX` object names that start with `prefix`."""
@@ -70,7 +72,7 @@ class S3Chunks:
         reply = await self._call("GET", "", query=query)
         if reply.status == 404:
             return []
-        body = check(reply, "backup bucket").body
+        body = raise_for_status(reply, "backup bucket").body
         try:
             tree = etree.fromstring(body, etree.XMLParser(**PARSER_OPTIONS))
         except etree.XMLSyntaxError:
@@ -82,4 +84,4 @@ class S3Chunks:
         """Delete an object if it exists."""
         reply = await self._call("DELETE", f"{container}/{name}")
         if reply.status != 404:
-            check(reply, f"object {name}")
+            raise_for_status(reply, f"object {name}")

@@ -12,7 +12,7 @@ ACCOUNT = f"/v1/AUTH_{PROJECT_ID}"
 NAMES_MAX = 1000
 
 
-def check(reply: Reply, subject: str) -> Reply:
+def raise_for_status(reply: Reply, subject: str) -> Reply:
     """Return a successful reply, or raise the error that matches its HTTP status."""
     if reply.status < 300:
         return reply
@@ -45,13 +45,15 @@ class SwiftChunks:
         """Store an object, creating its container if necessary."""
         reply = await self._call("PUT", self._path(container, name), data)
         if reply.status == 404:
-            check(await self._call("PUT", self._path(container)), "backup container")
+            raise_for_status(await self._call("PUT", self._path(container)), "backup container")
             reply = await self._call("PUT", self._path(container, name), data)
-        check(reply, f"object {name}")
+        raise_for_status(reply, f"object {name}")
 
     async def get(self, container: str, name: str) -> bytes:
         """Return the contents of an object."""
-        return check(await self._call("GET", self._path(container, name)), f"object {name}").body
+        return raise_for_status(
+            await self._call("GET", self._path(container, name)), f"object {name}"
+        ).body
 
     async def names(self, container: str, prefix: str) -> list[str]:
         """Return up to `NAMES_MAX` object names that start with `prefix`.
@@ -62,10 +64,12 @@ class SwiftChunks:
         reply = await self._call("GET", self._path(container) + query)
         if reply.status == 404:
             return []
-        return [str(row["name"]) for row in check(reply, f"container {container}").json()]
+        return [
+            str(row["name"]) for row in raise_for_status(reply, f"container {container}").json()
+        ]
 
     async def delete(self, container: str, name: str) -> None:
         """Delete an object if it exists."""
         reply = await self._call("DELETE", self._path(container, name))
         if reply.status != 404:
-            check(reply, f"object {name}")
+            raise_for_status(reply, f"object {name}")

@@ -27,7 +27,7 @@ from core.sql.rows import Row
 
 TABLE = attachment.attachment
 # Seconds that a client may take between announcing an attachment and completing it.
-ATTACH_S = 3600
+ATTACH_TIMEOUT_S = 3600
 # Volume statuses in which the contents are not being replaced.
 CONNECTABLE = frozenset({*IDLE_STATUSES, "extending", "error_extending", "uploading", "backing-up"})
 
@@ -39,7 +39,7 @@ async def expire_pending(db: Connection, attachment_ids: Sequence[str]) -> None:
     await rows.update_where(db, TABLE, {"status": event.to}, *pending)
 
 
-async def check_no_server(
+async def check_not_used_by_server(
     db: Connection, service: Service, context: RequestContext, *attachment_rows: Row
 ) -> None:
     """Raise a 409 Fault if a non-service caller changes a server's attachment.
@@ -101,7 +101,9 @@ async def reserve(
     """
     shared = volume["multiattach"] and volume["status"] in IDLE_STATUSES
     allowed_statuses = ("available", "creating") if unmade else ("available",)
-    status_allowed = volume["status"] in allowed_statuses or service.env.mutant_enabled("status-not-asked")
+    status_allowed = volume["status"] in allowed_statuses or service.env.mutant_enabled(
+        "status-not-asked"
+    )
     if not shared and (not status_allowed or await volumes.get_attachments(db, volume["id"])):
         raise bad_request(
             f"Volume {volume['id']} status must be available to reserve, but the current "
@@ -111,13 +113,17 @@ async def reserve(
         raise bad_request(f"Volume {volume['id']} is read-only.")
     row = new_row(service, volume, mode=mode, instance_id=instance_id)
     await rows.insert(db, TABLE, row)
-    await volumes.move(db, service, volume["id"], VolumeEvent.ATTACHMENTS_CHANGED)
+    await volumes.transition(db, service, volume["id"], VolumeEvent.ATTACHMENTS_CHANGED)
     return row
 
 
-async def expire(db: Connection, service: Service, context: RequestContext, row: Row) -> None:
+async def schedule_expiry(
+    db: Connection, service: Service, context: RequestContext, row: Row
+) -> None:
     """Queue a job that expires the attachment unless it is completed within a day."""
-    await job_queue.add(db, service, context, "attachment.expire", row["id"], delay_s=24 * ATTACH_S)
+    await job_queue.add(
+        db, service, context, "attachment.expire", row["id"], delay_s=24 * ATTACH_TIMEOUT_S
+    )
 
 
 async def abandon_attachment(service: Service, row: Row) -> None:
@@ -145,14 +151,18 @@ async def replace(db: Connection, service: Service, row: Row) -> Row:
     replacement = new_row(service, volume, mode=row["mode"], instance_id=row["instance_id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     await rows.insert(db, TABLE, replacement)
-    await volumes.move(db, service, volume["id"], VolumeEvent.ATTACHMENTS_CHANGED)
+    await volumes.transition(db, service, volume["id"], VolumeEvent.ATTACHMENTS_CHANGED)
     return replacement
 
 
 async def get_limits(db: Connection, volume: Row) -> Limits:
     """Return the I/O limits from the QoS specs of a volume's type."""
     type_row = await rows.by_id(db, volume_types.TABLE, volume["volume_type_id"])
-    return Limits() if type_row is None else await volume_types.get_limits(db, type_row, volume["size"])
+    return (
+        Limits()
+        if type_row is None
+        else await volume_types.get_limits(db, type_row, volume["size"])
+    )
 
 
 async def connect(
@@ -178,11 +188,13 @@ async def connect(
     )
     # Shielded, so that an export opened for a disconnected client is closed again.
     info = await asyncio.shield(opening)
-    connection = connection_of(volume, row, info, limits)
+    connection = build_connection_info(volume, row, info, limits)
     return {"engine_id": volume["engine_id"], "connection": connection}
 
 
-def connection_of(volume: Row, row: Row, info: ExportInfo, limits: Limits) -> dict[str, Any]:
+def build_connection_info(
+    volume: Row, row: Row, info: ExportInfo, limits: Limits
+) -> dict[str, Any]:
     """Build connection info in the format that compute services expect."""
     qos = {
         f"{name}_sec": value
@@ -210,7 +222,7 @@ def connection_of(volume: Row, row: Row, info: ExportInfo, limits: Limits) -> di
     }
 
 
-def info_of(connection: Row | None) -> Row:
+def flatten_connection(connection: Row | None) -> Row:
     """Flatten connection info to the single level that Nova reads."""
     if not connection:
         return {}
@@ -245,7 +257,7 @@ async def record_connection(
     event = AttachmentEvent.CONNECTED if row["status"] != "attached" else AttachmentEvent.COMPLETED
     if not await rows.transition(db, TABLE, row["id"], event.value, changes):
         raise resource_not_found("Volume attachment", row["id"])
-    await volumes.move(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
+    await volumes.transition(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
 
 
 async def complete(db: Connection, service: Service, row: Row, **columns: Any) -> None:
@@ -253,7 +265,7 @@ async def complete(db: Connection, service: Service, row: Row, **columns: Any) -
     changes = {"attached_us": service.now_us(), **columns}
     if not await rows.transition(db, TABLE, row["id"], AttachmentEvent.COMPLETED.value, changes):
         raise resource_not_found("Volume attachment", row["id"])
-    await volumes.move(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
+    await volumes.transition(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
     await job_queue.end_for(db, row["id"], "attachment.expire")
     await job_queue.end_for(db, row["volume_id"], "volume.unstick", job_queue.DEFERRED_DELETE)
 
@@ -275,7 +287,7 @@ async def remove(db: Connection, service: Service, row: Row) -> None:
 
 async def recompute_status(db: Connection, service: Service, volume_id: str) -> None:
     """Derive an idle volume's status from its attachments."""
-    await volumes.move(db, service, volume_id, VolumeEvent.ATTACHMENTS_CHANGED)
+    await volumes.transition(db, service, volume_id, VolumeEvent.ATTACHMENTS_CHANGED)
     if not await volumes.get_attachments(db, volume_id):
         await job_queue.end_for(db, volume_id, "volume.unstick")
 

@@ -28,12 +28,12 @@ async def get(db: Connection, backup_id: str) -> Row:
     return row
 
 
-async def change(db: Connection, service: Service, backup_id: str, **changes: object) -> None:
+async def update(db: Connection, service: Service, backup_id: str, **changes: object) -> None:
     """Update columns of a backup and set its update time."""
     await rows.update(db, TABLE, backup_id, {**changes, "updated_us": service.now_us()})
 
 
-async def move(
+async def transition(
     db: Connection, service: Service, backup_id: str, event: BackupEvent, **changes: object
 ) -> bool:
     """Apply an event if the backup's status allows it, and return True if it did."""
@@ -45,7 +45,7 @@ async def begin(
     db: Connection, service: Service, row: Row, event: BackupEvent, **changes: object
 ) -> None:
     """Apply a client-requested event, or raise a 400 Fault if the status forbids it."""
-    if not await move(db, service, row["id"], event, **changes):
+    if not await transition(db, service, row["id"], event, **changes):
         raise bad_request(f"Invalid backup: {row['id']} is {row['status']}.")
 
 

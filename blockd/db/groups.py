@@ -44,12 +44,12 @@ async def get_type(db: Connection, context: RequestContext, reference: str) -> R
     """Return a visible group type by ID or name, or raise a 404 Fault."""
     row = await rows.by_id(db, TYPES, reference) or await get_type_by_name(db, reference)
     if row is None or not (row["is_public"] or context.is_allowed("context_is_admin")):
-        context.absence_is_open = True
+        context.not_found_is_public = True
         raise resource_not_found("Group type", reference[:80])
     return row
 
 
-async def check_free(db: Connection, name: str, exclude_id: str = "") -> None:
+async def check_type_name_free(db: Connection, name: str, exclude_id: str = "") -> None:
     """Raise a 409 Fault if another group type has this name."""
     row = await get_type_by_name(db, name)
     if row is not None and row["id"] != exclude_id:
@@ -61,7 +61,7 @@ async def type_in_use(db: Connection, type_id: str) -> bool:
     return await rows.count(db, TABLE, TABLE.c.group_type_id == type_id) > 0
 
 
-async def change(db: Connection, service: Service, group_id: str, **changes: object) -> None:
+async def update(db: Connection, service: Service, group_id: str, **changes: object) -> None:
     """Update columns of a group and set its update time."""
     await rows.update(db, TABLE, group_id, {**changes, "updated_us": service.now_us()})
 

@@ -16,10 +16,10 @@ from core.api.context import RequestContext
 from core.api.fault import conflict
 from core.auth.service_token import is_service
 from core.errors import Unavailable
-from core.jobs.queue import FOLLOW_S, Job, JobQueue, Requester
+from core.jobs.queue import POSTPONED_DEADLINE_S, Job, JobQueue, Requester
 from core.sql import rows
 from core.sql.database import Connection, after_commit
-from core.sql.fair_lock import ASKER
+from core.sql.fair_lock import REQUESTER
 from core.sql.rows import Row
 
 TABLE = job_tables.job
@@ -27,7 +27,7 @@ TABLE = job_tables.job
 CREATE, COPY = "volume.create", "volume.copy"
 DEFERRED_DELETE = "volume.let_go"
 JOBS = JobQueue(TABLE, slow=(COPY, "backup.create", "backup.restore"))
-REMOVE_S = 86_400  # An accepted deletion must finish, even after a long storage outage.
+DELETE_DEADLINE_S = 86_400  # An accepted deletion must finish, even after a long storage outage.
 OnFailure = Callable[[Service, Connection, Row, str], Awaitable[None]]
 claim, release, end_for, pending = JOBS.claim, JOBS.release, JOBS.end_for, JOBS.pending
 
@@ -51,7 +51,7 @@ async def add(
     one project's servers therefore do not delay other projects.
     """
     identity = context.identity
-    on_behalf_of = ASKER.get() if is_service(identity) else ""
+    on_behalf_of = REQUESTER.get() if is_service(identity) else ""
     requester = Requester(on_behalf_of or identity.project_id, identity.user_id, context.request_id)
     now_us = service.now_us()
     job = Job(
@@ -62,15 +62,24 @@ async def add(
 
 
 async def add_followup(
-    db: Connection, service: Service, previous_job: Row, kind: str, subject_id: str, **parameters: Any
+    db: Connection,
+    service: Service,
+    previous_job: Row,
+    kind: str,
+    subject_id: str,
+    **parameters: Any,
 ) -> None:
     """Queue a follow-up job for the requester of an earlier job.
 
     Call this in the transaction that finishes the earlier job.
     """
-    requester = Requester(previous_job["project_id"], previous_job["user_id"], previous_job["request_id"])
+    requester = Requester(
+        previous_job["project_id"], previous_job["user_id"], previous_job["request_id"]
+    )
     now_us, job_id = service.now_us(), service.new_id()
-    job = Job(job_id, kind, subject_id, requester, now_us, FOLLOW_S, parameters=parameters)
+    job = Job(
+        job_id, kind, subject_id, requester, now_us, POSTPONED_DEADLINE_S, parameters=parameters
+    )
     await JOBS.add(db, job)
     after_commit(db, "volume", service.wake)
 
@@ -96,7 +105,9 @@ async def check_idle(db: Connection, subject_id: str, kind: str) -> None:
         raise conflict(f"A job is in progress on {subject_id}: try again.")
 
 
-async def stop(service: Service, subject_id: str, kinds: Mapping[str, OnFailure | None]) -> None:
+async def cancel_for_delete(
+    service: Service, subject_id: str, kinds: Mapping[str, OnFailure | None]
+) -> None:
     """Cancel the given kinds of job on a subject that is about to be deleted.
 
     Otherwise a job could create data that outlives the deletion.

@@ -98,9 +98,7 @@ async def get_usage(db: Connection, project_id: str) -> dict[str, int]:
 async def _pending_extends(db: Connection, project_id: str) -> list[tuple[str, int]]:
     """Return (type ID, added GiB) for each pending extend, which counts as usage."""
     volume_table, jobs = volume.volume, job_tables.job
-    query = sa.select(
-        volume_table.c.volume_type_id, volume_table.c.size, jobs.c.parameters
-    ).where(
+    query = sa.select(volume_table.c.volume_type_id, volume_table.c.size, jobs.c.parameters).where(
         jobs.c.subject_id == volume_table.c.id,
         jobs.c.kind == "volume.extend",
         volume_table.c.project_id == project_id,

@@ -14,7 +14,7 @@ from contextlib import suppress
 import sqlalchemy as sa
 
 from blockd.db import job_queue, snapshots, volumes
-from blockd.operations.create_volume import COPY_S
+from blockd.operations.create_volume import COPY_DEADLINE_S
 from blockd.service import Service
 from blockd.tables import unmanaged
 from core.api.context import RequestContext
@@ -26,8 +26,8 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-CHANGE_S = 600
-ENGINE = ("engine_id", "engine_snapshot_id")
+CHANGE_DEADLINE_S = 600
+ENGINE_COLUMNS = ("engine_id", "engine_snapshot_id")
 # Job kinds that neither read nor change volume contents.
 HOUSEKEEPING_JOBS = ("volume.tidy", "volume.unpin", "volume.unstick", job_queue.DEFERRED_DELETE)
 TABLES = (volumes.TABLE, unmanaged.unmanaged)
@@ -40,7 +40,7 @@ def engine_attributes(context: RequestContext, row: Row) -> Row:
     """
     if not is_service(context.identity):
         return {}
-    return {f"ringstack:{name}": row[name] for name in ENGINE if name in row}
+    return {f"ringstack:{name}": row[name] for name in ENGINE_COLUMNS if name in row}
 
 
 async def get_referenced_pins(db: Connection, engine_id: str, exclude: str = "") -> frozenset[str]:
@@ -62,7 +62,7 @@ async def is_referenced_by_volume(db: Connection, engine_id: str, but: str = "")
     return await rows.count(db, unmanaged_table, unmanaged_table.c.engine_id == engine_id) > 0
 
 
-async def _read(db: Connection, engine_id: str, *kinds: str) -> list[Row]:
+async def _reader_job_parameters(db: Connection, engine_id: str, *kinds: str) -> list[Row]:
     """Return the parameters of jobs of these kinds that read a library volume."""
     table = job_queue.TABLE
     query = sa.select(table.c.parameters).where(table.c.kind.in_(kinds))
@@ -104,10 +104,14 @@ async def change_deadline_s(db: Connection, engine_id: str) -> int:
 
     The deadline is longer if the job must wait for a copy from that volume.
     """
-    return COPY_S if await _read(db, engine_id, job_queue.COPY) else CHANGE_S
+    return (
+        COPY_DEADLINE_S
+        if await _reader_job_parameters(db, engine_id, job_queue.COPY)
+        else CHANGE_DEADLINE_S
+    )
 
 
-async def check_unread(service: Service, engine_id: str, pin: str = "") -> None:
+async def check_no_readers(service: Service, engine_id: str, pin: str = "") -> None:
     """Raise Unavailable while jobs still read a library volume or the given `pin`.
 
     These jobs were accepted earlier, so any change or deletion of their source must wait for them.
@@ -115,17 +119,19 @@ async def check_unread(service: Service, engine_id: str, pin: str = "") -> None:
     snapshot_table = snapshots.TABLE
     being_created = (snapshot_table.c.engine_id == engine_id, snapshot_table.c.status == "creating")
     async with service.database.read() as db:
-        readers = await _read(db, engine_id, job_queue.CREATE, job_queue.COPY)
+        readers = await _reader_job_parameters(db, engine_id, job_queue.CREATE, job_queue.COPY)
         if pin:
             readers = [
                 parameters for parameters in readers if parameters.get("engine_snapshot_id") == pin
             ]
-        busy = bool(readers) or (not pin and await rows.count(db, snapshot_table, *being_created) > 0)
+        busy = bool(readers) or (
+            not pin and await rows.count(db, snapshot_table, *being_created) > 0
+        )
     if busy:
         raise Unavailable("BeingRead", "a job is still reading from this resource")
 
 
-async def remove(service: Service, engine_id: str, *, of: str = "") -> None:
+async def delete_unreferenced(service: Service, engine_id: str, *, of: str = "") -> None:
     """Delete the unreferenced parts of a library volume.
 
     Pins that snapshots reference are kept, and so is the volume if it has such pins. `of` is the
@@ -134,7 +140,7 @@ async def remove(service: Service, engine_id: str, *, of: str = "") -> None:
     Raises:
         Unavailable: A job is still reading the volume.
     """
-    await check_unread(service, engine_id)
+    await check_no_readers(service, engine_id)
     async with service.database.read() as db:
         if await is_referenced_by_volume(db, engine_id, but=of):
             return
@@ -160,13 +166,15 @@ async def remove(service: Service, engine_id: str, *, of: str = "") -> None:
 
 async def remove_pin(service: Service, engine_id: str, pin: str) -> None:
     """Drop the pin of a deleted snapshot, or raise Unavailable while a job reads it."""
-    await check_unread(service, engine_id, pin)
+    await check_no_readers(service, engine_id, pin)
     await confirm()
     with suppress(NotFound):
         await service.volumes.drop_snapshot(engine_id, pin)
 
 
-async def queue_cleanup(db: Connection, service: Service, previous_job: Row, *engine_ids: str) -> None:
+async def queue_cleanup(
+    db: Connection, service: Service, previous_job: Row, *engine_ids: str
+) -> None:
     """Queue cleanup jobs for library volumes that have lost their last reference.
 
     Call this in the transaction that deletes the referencing rows.

@@ -14,7 +14,7 @@ from core.api.context import RequestContext
 from core.api.fault import bad_request
 from core.auth.service_token import is_service
 from core.sql import rows
-from core.sql.database import Connection, changed, happened
+from core.sql.database import Connection, changed, record_event
 from core.sql.rows import Row
 
 TABLE = snapshot.snapshot
@@ -28,26 +28,26 @@ async def get(db: Connection, snapshot_id: str) -> Row:
     return row
 
 
-async def change(db: Connection, service: Service, snapshot_id: str, **changes: object) -> None:
+async def update(db: Connection, service: Service, snapshot_id: str, **changes: object) -> None:
     """Update columns of a snapshot and set its update time."""
     changed(db, "snapshot", snapshot_id)
     await rows.update(db, TABLE, snapshot_id, {**changes, "updated_us": service.now_us()})
 
 
-async def move(
+async def transition(
     db: Connection, service: Service, snapshot_id: str, event: SnapshotEvent, **changes: object
 ) -> bool:
     """Apply an event if the snapshot's status allows it, and return True if it did."""
     changes["updated_us"] = service.now_us()
     applied = await rows.transition(db, TABLE, snapshot_id, event.value, changes)
     if applied and event is SnapshotEvent.CREATED:
-        happened(db, "snapshot", "create", {"id": snapshot_id})
+        record_event(db, "snapshot", "create", {"id": snapshot_id})
     return applied
 
 
 async def begin(db: Connection, service: Service, row: Row, event: SnapshotEvent) -> None:
     """Apply a client-requested event, or raise a 400 Fault if the status forbids it."""
-    if not await move(db, service, row["id"], event):
+    if not await transition(db, service, row["id"], event):
         allowed = " or ".join(sorted(event.value.sources))
         raise wrong_status("snapshot", row["id"], row["status"], allowed)
 
@@ -130,7 +130,7 @@ async def delete(
         )
     await begin(db, service, row, event)
     await job_queue.add(
-        db, service, context, "snapshot.delete", row["id"], deadline_s=job_queue.REMOVE_S
+        db, service, context, "snapshot.delete", row["id"], deadline_s=job_queue.DELETE_DEADLINE_S
     )
 
 
@@ -138,4 +138,4 @@ async def remove(db: Connection, row: Row) -> None:
     """Delete a snapshot row and notify usage accounting."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     changed(db, "snapshot", row["id"])
-    happened(db, "snapshot", "delete", row)
+    record_event(db, "snapshot", "delete", row)

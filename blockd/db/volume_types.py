@@ -78,7 +78,7 @@ async def has_access(db: Connection, row: Row, project_id: str) -> bool:
 
 async def get(db: Connection, context: RequestContext, type_id: str) -> Row:
     """Return a volume type that the caller may see by ID, or raise a 404 Fault."""
-    context.absence_is_open = True
+    context.not_found_is_public = True
     row = await rows.by_id(db, TABLE, type_id)
     if row is None or not (
         context.is_allowed("context_is_admin")
@@ -96,7 +96,7 @@ async def get_usable(db: Connection, context: RequestContext, reference: str) ->
         or await has_access(db, row, context.identity.project_id)
     )
     if row is None or not allowed:
-        context.absence_is_open = True
+        context.not_found_is_public = True
         raise resource_not_found("Volume type", reference[:80])
     return row
 
@@ -115,7 +115,7 @@ async def in_use(db: Connection, type_id: str) -> bool:
     return await rows.count(db, volume.volume, volume.volume.c.volume_type_id == type_id) > 0
 
 
-async def check_free(db: Connection, name: str, exclude_id: str = "") -> None:
+async def check_name_free(db: Connection, name: str, exclude_id: str = "") -> None:
     """Raise a 409 Fault if another volume type has this name."""
     row = await get_by_name(db, name)
     if row is not None and row["id"] != exclude_id:

@@ -11,12 +11,12 @@ from blockd.service import Service
 from blockd.states import IDLE, VolumeEvent, idle_status
 from blockd.tables import attachment, snapshot, transfer, volume
 from core.sql import rows
-from core.sql.database import Connection, changed, happened
+from core.sql.database import Connection, changed, record_event
 from core.sql.rows import Row
 
 TABLE = volume.volume
 # Columns that affect usage accounting.
-ACCOUNTED = frozenset({"project_id", "size", "volume_type_id"})
+ACCOUNTED_COLUMNS = frozenset({"project_id", "size", "volume_type_id"})
 COMPLETION_EVENTS = {VolumeEvent.CREATED: "create", VolumeEvent.EXTENDED: "extend"}
 
 
@@ -29,17 +29,17 @@ async def get(db: Connection, volume_id: str) -> Row:
 
 
 def _notify_accounting(db: Connection, volume_id: str, changes: Mapping[str, object]) -> None:
-    if not ACCOUNTED.isdisjoint(changes):
+    if not ACCOUNTED_COLUMNS.isdisjoint(changes):
         changed(db, "volume", volume_id)
 
 
-async def change(db: Connection, service: Service, volume_id: str, **changes: object) -> None:
+async def update(db: Connection, service: Service, volume_id: str, **changes: object) -> None:
     """Update columns of a volume and set its update time."""
     _notify_accounting(db, volume_id, changes)
     await rows.update(db, TABLE, volume_id, {**changes, "updated_us": service.now_us()})
 
 
-async def move(
+async def transition(
     db: Connection, service: Service, volume_id: str, event: VolumeEvent, **changes: object
 ) -> bool:
     """Apply an event if the volume's status allows it, and return True if it did.
@@ -57,7 +57,7 @@ async def move(
         db, TABLE, volume_id, step, {**changes, "updated_us": service.now_us()}
     )
     if applied and event in COMPLETION_EVENTS:
-        happened(db, "volume", COMPLETION_EVENTS[event], {"id": volume_id})
+        record_event(db, "volume", COMPLETION_EVENTS[event], {"id": volume_id})
     return applied
 
 
@@ -65,7 +65,7 @@ async def begin(
     db: Connection, service: Service, row: Row, event: VolumeEvent, **changes: object
 ) -> None:
     """Apply a client-requested event, or raise a 400 Fault if the status forbids it."""
-    if not await move(db, service, row["id"], event, **changes):
+    if not await transition(db, service, row["id"], event, **changes):
         allowed = " or ".join(sorted(event.value.sources))
         raise wrong_status("volume", row["id"], row["status"], allowed)
 
@@ -74,9 +74,12 @@ async def remove(db: Connection, row: Row) -> None:
     """Delete a volume row with its snapshots and notify usage accounting."""
     snapshot_rows = await get_snapshots(db, row["id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-    for kind, deleted_row in (*(("snapshot", snapshot_row) for snapshot_row in snapshot_rows), ("volume", row)):
+    for kind, deleted_row in (
+        *(("snapshot", snapshot_row) for snapshot_row in snapshot_rows),
+        ("volume", row),
+    ):
         changed(db, kind, deleted_row["id"])
-        happened(db, kind, "delete", deleted_row)
+        record_event(db, kind, "delete", deleted_row)
 
 
 async def get_snapshots(db: Connection, volume_id: str) -> list[Row]:

@@ -32,7 +32,7 @@ from core.sql.rows import Row
 from volume.contract import Disk
 
 
-async def _pin(service: Service, row: Row, volume: Row) -> tuple[str, str]:
+async def _ensure_source_pin(service: Service, row: Row, volume: Row) -> tuple[str, str]:
     """Return the library volume ID and pin to back up, creating a pin if needed."""
     if row["snapshot_id"] is not None:
         async with service.database.read() as db:
@@ -77,7 +77,7 @@ async def _data_chunks(disk: Disk) -> set[int]:
     return indexes
 
 
-async def _store(
+async def _upload_chunks(
     service: Service, row: Row, disk: Disk, indexes: set[int], old: dict[int, Chunk]
 ) -> dict[int, Chunk]:
     """Upload the given chunks that differ from `old`, and return the full chunk map."""
@@ -103,7 +103,7 @@ async def create(service: Service, job_row: Row) -> Finish:
         row = await backups.get(db, job_row["subject_id"])
         parent = await backups.get(db, row["parent_id"]) if row["parent_id"] else None
         volume = await volumes.get(db, row["volume_id"])
-    engine_id, pin = await _pin(service, row, volume)
+    engine_id, pin = await _ensure_source_pin(service, row, volume)
     disk = await service.volumes.view(engine_id, snapshot_id=pin)
     try:
         old: dict[int, Chunk] = {}
@@ -112,10 +112,14 @@ async def create(service: Service, job_row: Row) -> Finish:
             # A snapshot can be older and smaller than the parent backup, so drop chunks beyond its
             # size.
             parent_chunks = (await _load_manifest(service, parent)).chunks
-            old = {index: chunk for index, chunk in parent_chunks.items() if index * CHUNK_BYTES < disk.size}
+            old = {
+                index: chunk
+                for index, chunk in parent_chunks.items()
+                if index * CHUNK_BYTES < disk.size
+            }
             changed_chunks = await _changed_chunks(service, parent, engine_id, pin)
             indexes = (indexes | set(old)) if changed_chunks is None else changed_chunks
-        chunks = await _store(service, row, disk, indexes, old)
+        chunks = await _upload_chunks(service, row, disk, indexes, old)
         # Use the attributes saved at request time, so that every attempt writes the same manifest.
         attributes = msgspec.convert(job_row["parameters"].get("about") or volume, VolumeAttributes)
         new_manifest = Manifest(row["id"], row["volume_id"], disk.size, chunks, attributes)
@@ -133,9 +137,9 @@ async def create(service: Service, job_row: Row) -> Finish:
             "engine_id": engine_id,
             "engine_snapshot_id": pin,
         }
-        await backups.change(db, service, row["id"], **changes)
-        await backups.move(db, service, row["id"], BackupEvent.CREATED)
-        await _release(db, service, job_row)
+        await backups.update(db, service, row["id"], **changes)
+        await backups.transition(db, service, row["id"], BackupEvent.CREATED)
+        await _release_source(db, service, job_row)
 
     return finish
 
@@ -149,7 +153,11 @@ async def _drop_older_pins(service: Service, row: Row, engine_id: str, pin: str)
         running_backups = await backups.list_creating(db, row["volume_id"])
     needed_pins = {
         pin,
-        *(f"backup-{backup_row[name]}" for backup_row in running_backups for name in ("id", "parent_id")),
+        *(
+            f"backup-{backup_row[name]}"
+            for backup_row in running_backups
+            for name in ("id", "parent_id")
+        ),
     }
     with suppress(NotFound):
         info = await service.volumes.describe(engine_id)
@@ -158,13 +166,13 @@ async def _drop_older_pins(service: Service, row: Row, engine_id: str, pin: str)
                 await service.volumes.drop_snapshot(engine_id, library_pin.id)
 
 
-async def _release(db: Connection, service: Service, job_row: Row) -> None:
+async def _release_source(db: Connection, service: Service, job_row: Row) -> None:
     """Return the source volume or snapshot to its status before the backup."""
     parameters = job_row["parameters"]
     if parameters.get("snapshot_id") is not None:
-        await snapshots.move(db, service, parameters["snapshot_id"], SnapshotEvent.BACKED_UP)
+        await snapshots.transition(db, service, parameters["snapshot_id"], SnapshotEvent.BACKED_UP)
     else:
-        await volumes.move(db, service, parameters["volume_id"], VolumeEvent.BACKED_UP)
+        await volumes.transition(db, service, parameters["volume_id"], VolumeEvent.BACKED_UP)
 
 
 async def on_create_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
@@ -173,8 +181,10 @@ async def on_create_failure(service: Service, db: Connection, job_row: Row, reas
     if row is not None and job_row["parameters"].get("snapshot_id") is None:
         pin = f"backup-{job_row['subject_id']}"
         await queue.add_followup(db, service, job_row, "volume.unpin", row["engine_id"], pin=pin)
-    await backups.move(db, service, job_row["subject_id"], BackupEvent.NOT_CREATED, fail_reason=reason)
-    await _release(db, service, job_row)
+    await backups.transition(
+        db, service, job_row["subject_id"], BackupEvent.NOT_CREATED, fail_reason=reason
+    )
+    await _release_source(db, service, job_row)
     await messages.create_for_job(db, service, job_row, f"create backup:{reason}")
 
 
@@ -191,10 +201,10 @@ async def restore(service: Service, job_row: Row) -> Finish:
     if parameters["fresh"]:
         await create_empty(service, volume, type_row or {"extra_specs": {}})
     else:
-        await references.check_unread(service, volume["engine_id"])
+        await references.check_no_readers(service, volume["engine_id"])
         with suppress(Conflict):  # An earlier attempt already created the pin.
             await service.volumes.snapshot(volume["engine_id"], _rollback_pin(job_row))
-    restore_owner = _writer(job_row)
+    restore_owner = _restore_owner(job_row)
     try:
         writer = await last_writer(
             service.volumes, volume["engine_id"], parameters.get("owner"), restore_owner
@@ -209,9 +219,9 @@ async def restore(service: Service, job_row: Row) -> Finish:
             raise
 
     async def finish(db: Connection) -> None:
-        await backups.move(db, service, row["id"], BackupEvent.RESTORED)
+        await backups.transition(db, service, row["id"], BackupEvent.RESTORED)
         attributes = contents.about
-        await volumes.move(
+        await volumes.transition(
             db,
             service,
             volume["id"],
@@ -237,7 +247,7 @@ def _rollback_pin(job_row: Row) -> str:
     return f"restore-{job_row['id']}"
 
 
-def _writer(job_row: Row) -> str:
+def _restore_owner(job_row: Row) -> str:
     """Return the writer name under which a restore attaches the volume."""
     return f"restore {job_row['id']}"
 
@@ -256,7 +266,7 @@ async def write_chunks(
             await disk.zero(end, disk.size - end)
     for index, chunk in sorted(contents.chunks.items()):
         data = await service.chunks.get(row["container"], chunk.name)
-        await disk.write(index * CHUNK_BYTES, manifest.check(data, chunk))
+        await disk.write(index * CHUNK_BYTES, manifest.verify_chunk(data, chunk))
     await disk.flush()
 
 
@@ -266,13 +276,17 @@ async def on_restore_failure(service: Service, db: Connection, job_row: Row, rea
     An existing volume is first reverted to its previous contents.
     """
     parameters = job_row["parameters"]
-    await backups.move(db, service, job_row["subject_id"], BackupEvent.RESTORED)
+    await backups.transition(db, service, job_row["subject_id"], BackupEvent.RESTORED)
     if parameters["fresh"]:
-        await volumes.move(db, service, parameters["volume_id"], VolumeEvent.NOT_CREATED)
+        await volumes.transition(db, service, parameters["volume_id"], VolumeEvent.NOT_CREATED)
         # The volume may have been force-deleted before its data was created.
         await references.queue_cleanup(db, service, job_row, parameters["volume_id"])
     elif volume := await rows.by_id(db, volumes.TABLE, parameters["volume_id"]):
-        rollback = {"engine_id": volume["engine_id"], "pin": _rollback_pin(job_row), "own": _writer(job_row)}
+        rollback = {
+            "engine_id": volume["engine_id"],
+            "pin": _rollback_pin(job_row),
+            "own": _restore_owner(job_row),
+        }
         await queue.add_followup(
             db,
             service,
@@ -295,7 +309,7 @@ async def roll_back_restore(service: Service, job_row: Row) -> Finish:
         await service.volumes.revert(engine_id, pin, writer, restore_owner)
 
     async def finish(db: Connection) -> None:
-        await volumes.move(db, service, job_row["subject_id"], VolumeEvent.NOT_RESTORED)
+        await volumes.transition(db, service, job_row["subject_id"], VolumeEvent.NOT_RESTORED)
         await queue.add_followup(db, service, job_row, "volume.unpin", engine_id, pin=pin)
 
     return finish
@@ -304,7 +318,7 @@ async def roll_back_restore(service: Service, job_row: Row) -> Finish:
 async def delete(service: Service, job_row: Row) -> Finish:
     """Delete a backup and the objects under its prefix."""
     on_failure_by_kind = {"backup.create": on_create_failure, "backup.restore": on_restore_failure}
-    await queue.stop(service, job_row["subject_id"], on_failure_by_kind)
+    await queue.cancel_for_delete(service, job_row["subject_id"], on_failure_by_kind)
     async with service.database.read() as db:
         row = await backups.get(db, job_row["subject_id"])
         shared = await backups.shares_objects(db, row)
@@ -334,7 +348,9 @@ async def _remove_objects(service: Service, row: Row) -> None:
 
 async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the backup deletion as failed and notify the project."""
-    await backups.move(db, service, job_row["subject_id"], BackupEvent.NOT_DELETED, fail_reason=reason)
+    await backups.transition(
+        db, service, job_row["subject_id"], BackupEvent.NOT_DELETED, fail_reason=reason
+    )
     await messages.create_for_job(db, service, job_row, f"delete backup:{reason}")
 
 

@@ -19,7 +19,7 @@ async def delete(service: Service, job_row: Row) -> Finish:
     async with service.database.read() as db:
         members = [row for row in await groups.get_volumes(db, group_id) if is_deleting(row)]
     for row in members:
-        await references.remove(service, row["engine_id"], of=row["id"])
+        await references.delete_unreferenced(service, row["engine_id"], of=row["id"])
 
     async def finish(db: Connection) -> None:
         for row in members:
@@ -38,9 +38,9 @@ def is_deleting(row: Row) -> bool:
 
 async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the group, and any volumes that were being deleted, as failed."""
-    await groups.change(db, service, job_row["subject_id"], status="error")
+    await groups.update(db, service, job_row["subject_id"], status="error")
     for row in await groups.get_volumes(db, job_row["subject_id"]):
-        await volumes.move(db, service, row["id"], VolumeEvent.NOT_DELETED)
+        await volumes.transition(db, service, row["id"], VolumeEvent.NOT_DELETED)
     await messages.create_for_job(db, service, job_row, f"group:{reason}")
 
 
@@ -58,27 +58,36 @@ async def await_volumes(service: Service, job_row: Row) -> Finish:
 
     async def finish(db: Connection) -> None:
         status = "error" if "error" in statuses else "available"
-        await groups.change(db, service, group_id, status=status)
+        await groups.update(db, service, group_id, status=status)
 
     return finish
 
 
-async def snapshot(service: Service, job_row: Row) -> Finish:
+async def create_snapshot(service: Service, job_row: Row) -> Finish:
     """Pin every volume of a group while client writes to all of them are paused."""
     async with service.database.read() as db:
         snapshot_rows = await groups.get_snapshots(db, job_row["subject_id"])
     for snapshot_row in snapshot_rows:
         for attempt in range(1, job_row["attempts"]):
-            await service.volumes.drop_snapshot(snapshot_row["engine_id"], _attempt_pin(snapshot_row, attempt))
-    pin_names = {snapshot_row["id"]: _attempt_pin(snapshot_row, job_row["attempts"]) for snapshot_row in snapshot_rows}
+            await service.volumes.drop_snapshot(
+                snapshot_row["engine_id"], _attempt_pin(snapshot_row, attempt)
+            )
+    pin_names = {
+        snapshot_row["id"]: _attempt_pin(snapshot_row, job_row["attempts"])
+        for snapshot_row in snapshot_rows
+    }
     await export_placement.snapshot_together(
-        service, [(snapshot_row["engine_id"], pin_names[snapshot_row["id"]]) for snapshot_row in snapshot_rows]
+        service,
+        [
+            (snapshot_row["engine_id"], pin_names[snapshot_row["id"]])
+            for snapshot_row in snapshot_rows
+        ],
     )
 
     async def finish(db: Connection) -> None:
-        await _set(db, service, job_row["subject_id"], "available")
+        await _set_snapshot_status(db, service, job_row["subject_id"], "available")
         for snapshot_row in snapshot_rows:
-            await snapshots.move(
+            await snapshots.transition(
                 db,
                 service,
                 snapshot_row["id"],
@@ -109,28 +118,32 @@ async def _all_pins(service: Service, snapshot_row: Row) -> list[str]:
     ]
 
 
-async def _set(db: Connection, service: Service, group_snapshot_id: str, status: str) -> None:
+async def _set_snapshot_status(
+    db: Connection, service: Service, group_snapshot_id: str, status: str
+) -> None:
     changes = {"status": status, "updated_us": service.now_us()}
     await rows.update(db, groups.SNAPSHOTS, group_snapshot_id, changes)
 
 
 async def on_snapshot_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the group snapshot and all its volume snapshots as failed."""
-    await _set(db, service, job_row["subject_id"], "error")
+    await _set_snapshot_status(db, service, job_row["subject_id"], "error")
     for snapshot_row in await groups.get_snapshots(db, job_row["subject_id"]):
-        await snapshots.move(db, service, snapshot_row["id"], SnapshotEvent.NOT_CREATED)
+        await snapshots.transition(db, service, snapshot_row["id"], SnapshotEvent.NOT_CREATED)
     await messages.create_for_job(db, service, job_row, f"group snapshot:{reason}")
 
 
-async def on_drop_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_snapshot_delete_failure(
+    service: Service, db: Connection, job_row: Row, reason: str
+) -> None:
     """Mark the group snapshot and its remaining snapshots as `error_deleting`."""
-    await _set(db, service, job_row["subject_id"], "error_deleting")
+    await _set_snapshot_status(db, service, job_row["subject_id"], "error_deleting")
     for snapshot_row in await groups.get_snapshots(db, job_row["subject_id"]):
-        await snapshots.move(db, service, snapshot_row["id"], SnapshotEvent.NOT_DELETED)
+        await snapshots.transition(db, service, snapshot_row["id"], SnapshotEvent.NOT_DELETED)
     await messages.create_for_job(db, service, job_row, f"group snapshot:{reason}")
 
 
-async def drop_snapshot(service: Service, job_row: Row) -> Finish:
+async def delete_snapshot(service: Service, job_row: Row) -> Finish:
     """Delete a group snapshot and drop all its pins."""
     group_snapshot_id = job_row["subject_id"]
     async with service.database.read() as db:
@@ -143,7 +156,9 @@ async def drop_snapshot(service: Service, job_row: Row) -> Finish:
         for snapshot_row in snapshot_rows:
             await snapshots.remove(db, snapshot_row)
         await rows.delete(db, groups.SNAPSHOTS, groups.SNAPSHOTS.c.id == group_snapshot_id)
-        await references.queue_cleanup(db, service, job_row, *(snapshot_row["engine_id"] for snapshot_row in snapshot_rows))
+        await references.queue_cleanup(
+            db, service, job_row, *(snapshot_row["engine_id"] for snapshot_row in snapshot_rows)
+        )
 
     return finish
 
@@ -151,6 +166,6 @@ async def drop_snapshot(service: Service, job_row: Row) -> Finish:
 HANDLERS = {
     "group.delete": JobHandler(delete, on_failure),
     "group.await": JobHandler(await_volumes, on_failure),
-    "group_snapshot.create": JobHandler(snapshot, on_snapshot_failure),
-    "group_snapshot.delete": JobHandler(drop_snapshot, on_drop_failure),
+    "group_snapshot.create": JobHandler(create_snapshot, on_snapshot_failure),
+    "group_snapshot.delete": JobHandler(delete_snapshot, on_snapshot_delete_failure),
 }

@@ -24,20 +24,20 @@ async def create(service: Service, job_row: Row) -> Finish:
         await service.volumes.snapshot(row["engine_id"], row["engine_snapshot_id"])
 
     async def finish(db: Connection) -> None:
-        await snapshots.move(db, service, row["id"], SnapshotEvent.CREATED, progress="100%")
+        await snapshots.transition(db, service, row["id"], SnapshotEvent.CREATED, progress="100%")
 
     return finish
 
 
 async def on_create_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the snapshot as failed and notify the project."""
-    await snapshots.move(db, service, job_row["subject_id"], SnapshotEvent.NOT_CREATED)
+    await snapshots.transition(db, service, job_row["subject_id"], SnapshotEvent.NOT_CREATED)
     await messages.create_for_job(db, service, job_row, f"create snapshot:{reason}")
 
 
 async def delete(service: Service, job_row: Row) -> Finish:
     """Delete a snapshot. Its clones keep the data that they need."""
-    await queue.stop(service, job_row["subject_id"], {"snapshot.create": None})
+    await queue.cancel_for_delete(service, job_row["subject_id"], {"snapshot.create": None})
     async with service.database.read() as db:
         row = await snapshots.get(db, job_row["subject_id"])
     if row["status"] != "deleting":  # An administrator has reset the status.
@@ -53,7 +53,7 @@ async def delete(service: Service, job_row: Row) -> Finish:
 
 async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the snapshot deletion as failed and notify the project."""
-    await snapshots.move(db, service, job_row["subject_id"], SnapshotEvent.NOT_DELETED)
+    await snapshots.transition(db, service, job_row["subject_id"], SnapshotEvent.NOT_DELETED)
     await messages.create_for_job(db, service, job_row, f"delete snapshot:{reason}")
 
 

@@ -28,15 +28,15 @@ from core.sql.rows import Row
 from imaged.image_api import Location
 
 KIND = "volume.upload"
-READERS = (queue.CREATE, queue.COPY, "volume.reimage")  # Job kinds that read images.
+IMAGE_READER_KINDS = (queue.CREATE, queue.COPY, "volume.reimage")  # Job kinds that read images.
 
 
 async def upload(service: Service, job_row: Row) -> Finish:
     """Pin the volume, fill the image from the pin, and then drop the pin."""
     async with service.database.read() as db:
         row = await volumes.get(db, job_row["subject_id"])
-    pin = pin_of(job_row)
-    status = await _status(service, job_row)
+    pin = upload_pin(job_row)
+    status = await _image_status(service, job_row)
     if status == "queued":
         await export_placement.flush(service, row["engine_id"])
         with suppress(Conflict):  # An earlier attempt already created the pin.
@@ -44,7 +44,7 @@ async def upload(service: Service, job_row: Row) -> Finish:
         async with service.database.write() as db:
             location = Location(row["engine_id"], pin)
             await service.images.fill(db, job_row["parameters"]["image_id"], location)
-        status = await _status(service, job_row)
+        status = await _image_status(service, job_row)
     if status in {"queued", "importing"}:
         raise Unavailable("NotYet", "the image upload is in progress")
     if status != "active":
@@ -52,17 +52,17 @@ async def upload(service: Service, job_row: Row) -> Finish:
     await service.volumes.drop_snapshot(row["engine_id"], pin)
 
     async def finish(db: Connection) -> None:
-        await volumes.move(db, service, row["id"], VolumeEvent.UPLOADED)
+        await volumes.transition(db, service, row["id"], VolumeEvent.UPLOADED)
 
     return finish
 
 
-def pin_of(job_row: Row) -> str:
+def upload_pin(job_row: Row) -> str:
     """Return the name of the pin from which the image is created."""
     return f"upload-{job_row['parameters']['image_id']}"
 
 
-async def _status(service: Service, job_row: Row) -> str:
+async def _image_status(service: Service, job_row: Row) -> str:
     """Return the status of the image, or raise NotFound if it was deleted."""
     service_context = RequestContext(service.policy, SERVICE)
     async with service.database.read() as db:
@@ -71,7 +71,7 @@ async def _status(service: Service, job_row: Row) -> str:
         ).status
 
 
-async def image_changed(service: Service, db: Connection, image_ids: Sequence[str]) -> None:
+async def on_image_changed(service: Service, db: Connection, image_ids: Sequence[str]) -> None:
     """Wake the upload jobs that are waiting for any of these images."""
     table = queue.TABLE
     waiting = sa.select(table).where(table.c.kind == KIND, table.c.owner.is_(None))
@@ -81,10 +81,10 @@ async def image_changed(service: Service, db: Connection, image_ids: Sequence[st
             after_commit(db, "volume", service.wake)
 
 
-async def check_image_unread(db: Connection, image_ids: Sequence[str]) -> None:
+async def check_image_not_in_use(db: Connection, image_ids: Sequence[str]) -> None:
     """Raise a 409 Fault if a volume is being created from any of these images."""
     table = queue.TABLE
-    query = sa.select(table.c.parameters).where(table.c.kind.in_(READERS))
+    query = sa.select(table.c.parameters).where(table.c.kind.in_(IMAGE_READER_KINDS))
     for row in await rows.fetch_all(db, query):
         if row["parameters"].get("image_id") in image_ids:
             raise conflict("A volume is still being created from the image.")
@@ -92,12 +92,12 @@ async def check_image_unread(db: Connection, image_ids: Sequence[str]) -> None:
 
 async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Restore the volume's status and delete the incomplete image."""
-    await volumes.move(db, service, job_row["subject_id"], VolumeEvent.UPLOADED)
+    await volumes.transition(db, service, job_row["subject_id"], VolumeEvent.UPLOADED)
     await service.images.delete_if_incomplete(db, job_row["parameters"]["image_id"])
     row = await rows.by_id(db, volumes.TABLE, job_row["subject_id"])
     if row is not None:
         await queue.add_followup(
-            db, service, job_row, "volume.unpin", row["engine_id"], pin=pin_of(job_row)
+            db, service, job_row, "volume.unpin", row["engine_id"], pin=upload_pin(job_row)
         )
     await messages.create_for_job(db, service, job_row, f"copy volume to image:{reason}")
 

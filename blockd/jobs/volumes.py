@@ -33,7 +33,7 @@ CANCELLED_BY_DELETE: Mapping[str, queue.OnFailure | None] = {
 }
 
 
-async def _rows(service: Service, job_row: Row) -> tuple[Row, Row]:
+async def _load_volume_and_type(service: Service, job_row: Row) -> tuple[Row, Row]:
     """Return the rows of the job's volume and of its type."""
     async with service.database.read() as db:
         row = await volumes.get(db, job_row["subject_id"])
@@ -77,14 +77,14 @@ async def create_from_pin(
 
 async def create(service: Service, job_row: Row) -> Finish:
     """Create the library volume for a new volume row."""
-    row, type_row = await _rows(service, job_row)
+    row, type_row = await _load_volume_and_type(service, job_row)
     parameters = job_row["parameters"]
     if parameters["source"] == "snapshot":
         await create_from_pin(
             service, row, type_row, parameters["engine_id"], parameters["engine_snapshot_id"]
         )
     elif parameters["source"] == "volume":
-        await _from_volume(service, row, type_row, parameters)
+        await _create_from_volume(service, row, type_row, parameters)
     elif parameters["source"] == "image":
         location = await service.images.location(parameters["image_id"])
         await create_from_pin(
@@ -97,12 +97,12 @@ async def create(service: Service, job_row: Row) -> Finish:
             await format_volume(service.volumes, row["engine_id"], row["size"] * GIB, filesystem)
 
     async def finish(db: Connection) -> None:
-        await volumes.move(db, service, row["id"], VolumeEvent.CREATED)
+        await volumes.transition(db, service, row["id"], VolumeEvent.CREATED)
 
     return finish
 
 
-async def _from_volume(service: Service, row: Row, type_row: Row, parameters: Row) -> None:
+async def _create_from_volume(service: Service, row: Row, type_row: Row, parameters: Row) -> None:
     """Copy a volume through an internal pin of its current or a past state."""
     pin = copy_pin(row["id"])
     await export_placement.flush(service, parameters["engine_id"])
@@ -121,7 +121,7 @@ def copy_pin(volume_id: str) -> str:
 
 async def on_create_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the volume as failed and report the reason to its project."""
-    await volumes.move(db, service, job_row["subject_id"], VolumeEvent.NOT_CREATED)
+    await volumes.transition(db, service, job_row["subject_id"], VolumeEvent.NOT_CREATED)
     parameters = job_row["parameters"]
     if parameters.get("source") == "volume":
         pin = copy_pin(job_row["subject_id"])
@@ -141,7 +141,7 @@ async def reject_unplaced(service: Service, job_row: Row) -> Finish:
 
 async def delete(service: Service, job_row: Row) -> Finish:
     """Delete a volume, its snapshots and their data in the volume library."""
-    await queue.stop(service, job_row["subject_id"], CANCELLED_BY_DELETE)
+    await queue.cancel_for_delete(service, job_row["subject_id"], CANCELLED_BY_DELETE)
     async with service.database.read() as db:
         row = await volumes.get(db, job_row["subject_id"])
         snapshot_rows = await volumes.get_snapshots(db, row["id"])
@@ -153,8 +153,11 @@ async def delete(service: Service, job_row: Row) -> Finish:
         await references.remove_pin(service, source["engine_id"], copy_pin(row["id"]))
     for attachment_row in attached:  # Attachments remain only after a forced delete.
         await export_placement.close_export(service, attachment_row)
-    for engine_id in {row["engine_id"], *(snapshot_row["engine_id"] for snapshot_row in snapshot_rows)}:
-        await references.remove(service, engine_id, of=row["id"])
+    for engine_id in {
+        row["engine_id"],
+        *(snapshot_row["engine_id"] for snapshot_row in snapshot_rows),
+    }:
+        await references.delete_unreferenced(service, engine_id, of=row["id"])
 
     async def finish(db: Connection) -> None:
         await volumes.remove(db, row)
@@ -166,7 +169,7 @@ async def delete(service: Service, job_row: Row) -> Finish:
 
 async def on_delete_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the volume deletion as failed and notify the project."""
-    await volumes.move(db, service, job_row["subject_id"], VolumeEvent.NOT_DELETED)
+    await volumes.transition(db, service, job_row["subject_id"], VolumeEvent.NOT_DELETED)
     await messages.create_for_job(db, service, job_row, f"delete volume:{reason}")
 
 
@@ -186,30 +189,32 @@ async def retry_delete_with_server(service: Service, job_row: Row) -> Finish:
 
 async def extend(service: Service, job_row: Row) -> Finish:
     """Extend a volume, through its exports if it is attached."""
-    row, _ = await _rows(service, job_row)
+    row, _ = await _load_volume_and_type(service, job_row)
     size = int(job_row["parameters"]["size"])
-    await references.check_unread(
+    await references.check_no_readers(
         service, row["engine_id"]
     )  # A pending copy must get the size that it was accepted with.
     with suppress(Conflict):  # An earlier attempt already extended the volume.
         await export_placement.resize(service, row["engine_id"], size * GIB)
 
     async def finish(db: Connection) -> None:
-        await volumes.change(db, service, row["id"], size=size)
-        await volumes.move(db, service, row["id"], VolumeEvent.EXTENDED)
+        await volumes.update(db, service, row["id"], size=size)
+        await volumes.transition(db, service, row["id"], VolumeEvent.EXTENDED)
         await service.callbacks.notify(db, "volume", Event.AFTER_UPDATE, [row["id"]])
 
     return finish
 
 
-async def _set_error_status(db: Connection, service: Service, job_row: Row, error_event: VolumeEvent) -> None:
+async def _set_error_status(
+    db: Connection, service: Service, job_row: Row, error_event: VolumeEvent
+) -> None:
     """Set the error status `error_event` on a volume, unless the job is `unmarked`.
 
     Clients detect a failure from the status. A requesting service does not need the error status,
     which only an administrator could clear.
     """
-    event = VolumeEvent.UNCHANGED if job_row["parameters"].get("unmarked") else error_event
-    await volumes.move(db, service, job_row["subject_id"], event)
+    event = VolumeEvent.FAILED_UNCHANGED if job_row["parameters"].get("unmarked") else error_event
+    await volumes.transition(db, service, job_row["subject_id"], event)
 
 
 async def on_extend_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
@@ -220,38 +225,44 @@ async def on_extend_failure(service: Service, db: Connection, job_row: Row, reas
 
 async def revert(service: Service, job_row: Row) -> Finish:
     """Revert a volume to its latest snapshot."""
-    row, _ = await _rows(service, job_row)
+    row, _ = await _load_volume_and_type(service, job_row)
     parameters, revert_owner = job_row["parameters"], f"revert {job_row['id']}"
-    await references.check_unread(service, row["engine_id"])
-    writer = await last_writer(service.volumes, row["engine_id"], parameters.get("owner"), revert_owner)
-    await service.volumes.revert(row["engine_id"], parameters["engine_snapshot_id"], writer, revert_owner)
+    await references.check_no_readers(service, row["engine_id"])
+    writer = await last_writer(
+        service.volumes, row["engine_id"], parameters.get("owner"), revert_owner
+    )
+    await service.volumes.revert(
+        row["engine_id"], parameters["engine_snapshot_id"], writer, revert_owner
+    )
 
     async def finish(db: Connection) -> None:
-        await volumes.move(db, service, row["id"], VolumeEvent.REVERTED)
-        await snapshots.move(db, service, parameters["snapshot_id"], SnapshotEvent.REVERTED)
+        await volumes.transition(db, service, row["id"], VolumeEvent.REVERTED)
+        await snapshots.transition(db, service, parameters["snapshot_id"], SnapshotEvent.REVERTED)
 
     return finish
 
 
 async def on_revert_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the volume as failed and make its snapshot available again."""
-    await volumes.move(db, service, job_row["subject_id"], VolumeEvent.NOT_REVERTED)
+    await volumes.transition(db, service, job_row["subject_id"], VolumeEvent.NOT_REVERTED)
     snapshot_id = job_row["parameters"]["snapshot_id"]
-    await snapshots.move(db, service, snapshot_id, SnapshotEvent.REVERTED)
+    await snapshots.transition(db, service, snapshot_id, SnapshotEvent.REVERTED)
     await messages.create_for_job(db, service, job_row, f"revert to snapshot:{reason}")
 
 
 async def reimage(service: Service, job_row: Row) -> Finish:
     """Replace a volume's library volume with a new one created from an image."""
-    row, type_row = await _rows(service, job_row)
+    row, type_row = await _load_volume_and_type(service, job_row)
     parameters = job_row["parameters"]
     location = await service.images.location(parameters["image_id"])
     replacement = {**row, "engine_id": parameters["engine_id"]}
-    await create_from_pin(service, replacement, type_row, location.volume_id, location.snapshot_id, of=IMAGES)
+    await create_from_pin(
+        service, replacement, type_row, location.volume_id, location.snapshot_id, of=IMAGES
+    )
 
     async def finish(db: Connection) -> None:
         changes = {"bootable": True, "image_metadata": parameters["image_metadata"]}
-        replaced = await volumes.move(
+        replaced = await volumes.transition(
             db,
             service,
             row["id"],
@@ -268,13 +279,15 @@ async def reimage(service: Service, job_row: Row) -> Finish:
 async def on_reimage_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Mark the reimage as failed and delete the replacement. The old data is intact."""
     await _set_error_status(db, service, job_row, VolumeEvent.NOT_REIMAGED)
-    await queue.add_followup(db, service, job_row, "volume.tidy", job_row["parameters"]["engine_id"])
+    await queue.add_followup(
+        db, service, job_row, "volume.tidy", job_row["parameters"]["engine_id"]
+    )
     await messages.create_for_job(db, service, job_row, f"reimage volume:{reason}")
 
 
 async def purge_library_volume(service: Service, job_row: Row) -> Finish:
     """Delete a replaced or never-used library volume if it is unreferenced now."""
-    await references.remove(service, job_row["subject_id"])
+    await references.delete_unreferenced(service, job_row["subject_id"])
     return no_op
 
 

@@ -17,7 +17,7 @@ BURST_S = 1.0  # Seconds of allowance that may be used in one burst after an idl
 NO_LIMITS = Limits()
 
 
-def secret_of(key: bytes, name: str) -> bytes:
+def derive_secret(key: bytes, name: str) -> bytes:
     """Derive the 32-byte pre-shared key of an export from the installation key.
 
     The derived key therefore need not be stored.
@@ -25,7 +25,7 @@ def secret_of(key: bytes, name: str) -> bytes:
     return hmac.digest(key, SECRET_INFO + name.encode(), "sha256")
 
 
-class Bucket:
+class TokenBucket:
     """A token bucket that works with any clock in seconds."""
 
     def __init__(self, rate: float, burst_s: float) -> None:
@@ -47,8 +47,8 @@ class Throttle:
     """The token buckets of one attachment."""
 
     def __init__(self, limits: Limits) -> None:
-        def bucket(rate: int) -> Bucket | None:
-            return Bucket(rate, BURST_S) if rate else None
+        def bucket(rate: int) -> TokenBucket | None:
+            return TokenBucket(rate, BURST_S) if rate else None
 
         self._operations = {
             False: (bucket(limits.read_iops), total := bucket(limits.total_iops)),
@@ -87,7 +87,7 @@ class Export:
     _writes_released: asyncio.Event = field(default_factory=asyncio.Event)
     _ended: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def limit(self, limits: Limits) -> None:
+    def set_limits(self, limits: Limits) -> None:
         """Set the rate limits for subsequent requests."""
         self.limits = limits
         self._throttle = None if limits == NO_LIMITS else Throttle(limits)
@@ -109,7 +109,7 @@ class Export:
         self._writes_released.set()
 
     @property
-    def free(self) -> bool:
+    def is_unrestricted(self) -> bool:
         """True if `admit` would pass every request immediately."""
         return self._throttle is None and not self._holds
 

@@ -15,20 +15,20 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from blockd.nbd import wire
-from blockd.nbd.wire import Fields, Info, Option, Reply, Transmission
+from blockd.nbd.wire import Info, Option, OptionReader, Reply, Transmission
 from core.errors import Corrupt
 
 MAX_OPTIONS = 256
 ALLOCATION = "base:allocation"
-DIFFERENCE = "ringstack:changed-since:"  # Followed by a snapshot name.
+CHANGED_SINCE = "ringstack:changed-since:"  # Followed by a snapshot name.
 MINIMUM_BLOCK = 1
 PREFERRED_BLOCK = 4096
 
 
-class Offer(NamedTuple):
+class ExportOffer(NamedTuple):
     """An export as advertised in the handshake.
 
-    `snapshots` lists the names allowed in `DIFFERENCE` contexts.
+    `snapshots` lists the names allowed in `CHANGED_SINCE` contexts.
     """
 
     name: str
@@ -57,7 +57,7 @@ class ProtocolViolation(Corrupt):
         super().__init__("BrokenHandshake", message)
 
 
-Find = Callable[[str], Offer | None]
+FindExport = Callable[[str], ExportOffer | None]
 
 
 class Negotiation:
@@ -67,19 +67,24 @@ class Negotiation:
     """
 
     def __init__(
-        self, find: Find, list_exports: Callable[[], Sequence[Offer]], *, tls: bool, secured: bool = False
+        self,
+        find: FindExport,
+        list_exports: Callable[[], Sequence[ExportOffer]],
+        *,
+        tls: bool,
+        secured: bool = False,
     ) -> None:
         self._find = find
         self._list_exports = list_exports
         self._tls = tls
-        self._secured = secured or not tls
+        self._tls_satisfied = secured or not tls
         self._buffer = bytearray()
         self._flags: int | None = None
-        self._options = 0
+        self._option_count = 0
         self._structured = False
         self._extended = False
         self._contexts: tuple[str, dict[int, str]] = ("", {})
-        self.agreed: NegotiatedOptions | None = None
+        self.negotiated: NegotiatedOptions | None = None
         # Set when the client's TLS handshake follows the pending reply.
         self.start_tls = False
         self.closed = False
@@ -89,9 +94,9 @@ class Negotiation:
         """Return the server's initial greeting."""
         return wire.MAGIC + wire.OPTION_MAGIC + struct.pack(">H", wire.HANDSHAKE_FLAGS)
 
-    def secured(self) -> None:
+    def on_tls_established(self) -> None:
         """Record that TLS is established and reset negotiated state, as NBD requires."""
-        self._secured = True
+        self._tls_satisfied = True
         self.start_tls = False
         self._structured = self._extended = False
         self._contexts = ("", {})
@@ -115,14 +120,14 @@ class Negotiation:
                 raise ProtocolViolation("the client set unknown flags")
             if not self._flags & wire.CLIENT_FIXED_NEWSTYLE:
                 raise ProtocolViolation("the client does not support the fixed newstyle handshake")
-        while self.agreed is None and not self.closed and not self.start_tls:
-            option = self._next()
+        while self.negotiated is None and not self.closed and not self.start_tls:
+            option = self._next_option()
             if option is None:
                 break
             reply += self._reply_to_option(*option)
         return bytes(reply)
 
-    def rest(self) -> bytes:
+    def take_remaining(self) -> bytes:
         """Return the buffered bytes that follow the handshake."""
         return self._consume(len(self._buffer))
 
@@ -131,7 +136,7 @@ class Negotiation:
         del self._buffer[:count]
         return data
 
-    def _next(self) -> tuple[int, bytes] | None:
+    def _next_option(self) -> tuple[int, bytes] | None:
         if len(self._buffer) < wire.OPTION.size:
             return None
         magic, option, length = wire.OPTION.unpack_from(self._buffer)
@@ -141,14 +146,14 @@ class Negotiation:
             raise ProtocolViolation("an option is too long")
         if len(self._buffer) < wire.OPTION.size + length:
             return None
-        self._options += 1
-        if self._options > MAX_OPTIONS:
+        self._option_count += 1
+        if self._option_count > MAX_OPTIONS:
             raise ProtocolViolation("too many options")
         self._consume(wire.OPTION.size)
         return option, self._consume(length)
 
     def _reply_to_option(self, option: int, data: bytes) -> bytes:
-        if not self._secured and option not in {Option.STARTTLS, Option.ABORT}:
+        if not self._tls_satisfied and option not in {Option.STARTTLS, Option.ABORT}:
             if option == Option.EXPORT_NAME:
                 raise ProtocolViolation("TLS is required")
             return wire.option_reply(option, Reply.ERR_TLS_REQD, b"TLS is required")
@@ -173,13 +178,13 @@ class Negotiation:
             case Option.INFO | Option.GO:
                 return self._go(option, data)
             case Option.STRUCTURED_REPLY:
-                Fields(data).end()
+                OptionReader(data).end()
                 if self._extended:
                     return wire.option_reply(option, Reply.ERR_EXT_HEADER_REQD)
                 self._structured = True
                 return wire.option_reply(option, Reply.ACK)
             case Option.EXTENDED_HEADERS:
-                Fields(data).end()
+                OptionReader(data).end()
                 self._structured = self._extended = True
                 return wire.option_reply(option, Reply.ACK)
             case Option.LIST_META_CONTEXT | Option.SET_META_CONTEXT:
@@ -193,25 +198,25 @@ class Negotiation:
         if offer is None:
             raise ProtocolViolation("there is no such export")
         assert self._flags is not None
-        self._agree(offer)
+        self._select_export(offer)
         zeroes = b"" if self._flags & wire.CLIENT_NO_ZEROES else bytes(124)
         return struct.pack(">QH", offer.size, self._flags_of(offer)) + zeroes
 
-    def _agree(self, offer: Offer) -> None:
+    def _select_export(self, offer: ExportOffer) -> None:
         name, contexts = self._contexts
         export_contexts = contexts if name == offer.name else {}
-        self.agreed = NegotiatedOptions(
+        self.negotiated = NegotiatedOptions(
             offer.name, self._structured, self._extended, export_contexts
         )
 
-    def _flags_of(self, offer: Offer) -> int:
+    def _flags_of(self, offer: ExportOffer) -> int:
         flags = offer.flags
         if not self._structured:
             flags &= ~Transmission.SEND_DF
         return int(flags)
 
     def _list(self, data: bytes) -> bytes:
-        Fields(data).end()
+        OptionReader(data).end()
         replies = bytearray()
         for offer in self._list_exports():
             name = offer.name.encode()
@@ -220,10 +225,10 @@ class Negotiation:
         return bytes(replies) + wire.option_reply(Option.LIST, Reply.ACK)
 
     def _starttls(self, data: bytes) -> bytes:
-        Fields(data).end()
+        OptionReader(data).end()
         if not self._tls:
             return wire.option_reply(Option.STARTTLS, Reply.ERR_POLICY, b"there is no TLS here")
-        if self._secured:
+        if self._tls_satisfied:
             return wire.option_reply(Option.STARTTLS, Reply.ERR_INVALID, b"TLS is there already")
         if self._buffer:
             raise ProtocolViolation("the client sent data before TLS was set up")
@@ -231,7 +236,7 @@ class Negotiation:
         return wire.option_reply(Option.STARTTLS, Reply.ACK)
 
     def _go(self, option: int, data: bytes) -> bytes:
-        fields = Fields(data)
+        fields = OptionReader(data)
         name = fields.text()
         requested_infos = {fields.number(2) for _ in range(fields.number(2))}
         fields.end()
@@ -246,12 +251,12 @@ class Negotiation:
         sizes = (MINIMUM_BLOCK, PREFERRED_BLOCK, wire.PAYLOAD_BYTES_MAX)
         infos.append(struct.pack(">HIII", Info.BLOCK_SIZE, *sizes))
         if option == Option.GO:
-            self._agree(offer)
+            self._select_export(offer)
         replies = [wire.option_reply(option, Reply.INFO, info) for info in infos]
         return b"".join(replies) + wire.option_reply(option, Reply.ACK)
 
     def _meta(self, option: int, data: bytes) -> bytes:
-        fields = Fields(data)
+        fields = OptionReader(data)
         name = fields.text()
         queries = [fields.text() for _ in range(fields.number(4))]
         fields.end()
@@ -265,7 +270,7 @@ class Negotiation:
         offer = self._find(name)
         if offer is None:
             return wire.option_reply(option, Reply.ERR_UNKNOWN, b"there is no such export")
-        names = matching(queries, offer, listing=not setting)
+        names = matching_contexts(queries, offer, listing=not setting)
         if setting:
             self._contexts = (offer.name, dict(enumerate(names, 1)))
         replies = bytearray()
@@ -275,12 +280,12 @@ class Negotiation:
         return bytes(replies) + wire.option_reply(option, Reply.ACK)
 
 
-def matching(queries: Sequence[str], offer: Offer, *, listing: bool) -> list[str]:
+def matching_contexts(queries: Sequence[str], offer: ExportOffer, *, listing: bool) -> list[str]:
     """Return the metadata contexts of an export that match the queries.
 
     When `listing` is True, a query may name a namespace, and no queries means all contexts.
     """
-    supported = [ALLOCATION, *(DIFFERENCE + name for name in offer.snapshots)]
+    supported = [ALLOCATION, *(CHANGED_SINCE + name for name in offer.snapshots)]
     if listing and not queries:
         return supported
     matches = []

@@ -55,7 +55,7 @@ class PskClient:
             return
         self._callback = _CLIENT_CALLBACK(self._provide_key)
         address = ctypes.c_void_p.from_address(id(self.context) + object.__basicsize__)
-        _library().SSL_CTX_set_psk_client_callback(address, self._callback)
+        _load_openssl().SSL_CTX_set_psk_client_callback(address, self._callback)
 
     def _provide_key(
         self,
@@ -94,7 +94,7 @@ class Psk:
 
     def install(self, context: ssl.SSLContext) -> None:
         """Enable pre-shared keys on a context that serves only this connection."""
-        library = _library()
+        library = _load_openssl()
         address = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
         library.SSL_CTX_set_ciphersuites(address, SUITES)
         if sys.version_info >= (3, 13):
@@ -104,7 +104,11 @@ class Psk:
         library.SSL_CTX_set_psk_server_callback(address, self._callback)
 
     def _provide_key(
-        self, connection: int, identity: bytes | None, key_buffer: ctypes.Array[ctypes.c_ubyte], size: int
+        self,
+        connection: int,
+        identity: bytes | None,
+        key_buffer: ctypes.Array[ctypes.c_ubyte],
+        size: int,
     ) -> int:
         del connection
         key = b""
@@ -116,7 +120,7 @@ class Psk:
         return len(key)
 
 
-def _library() -> ctypes.CDLL:
+def _load_openssl() -> ctypes.CDLL:
     """Load the OpenSSL library that Python's `ssl` module uses."""
     import _ssl
 

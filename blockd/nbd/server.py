@@ -19,21 +19,21 @@ from pathlib import Path
 from typing import NamedTuple, cast
 
 from blockd.nbd.export import Export
-from blockd.nbd.negotiation import NegotiatedOptions, Negotiation, Offer
+from blockd.nbd.negotiation import ExportOffer, NegotiatedOptions, Negotiation
 from blockd.nbd.psk import Psk, psk_context
 from blockd.nbd.transmission import Transmission
 from blockd.nbd.wire import Transmission as Flags
 from core.errors import Corrupt
 from core.http.admission import Admission, origin_of
-from core.real import leave_to_owner, make_directory
+from core.real import chown_to_owner, make_directory
 from core.rpc.link import remove_socket, short_path
 from core.rpc.mtls import Trust, peer_name
 
 log = logging.getLogger("ringstack.nbd")
 
-HANDSHAKE_S = 15.0
+HANDSHAKE_TIMEOUT_S = 15.0
 CONNECTIONS_MAX = 64  # Per export.
-WAITING_MAX = 256  # Connections in the handshake, across all exports.
+HANDSHAKES_MAX = 256  # Connections in the handshake, across all exports.
 FLAGS = (
     Flags.HAS_FLAGS
     | Flags.SEND_FLUSH
@@ -54,7 +54,7 @@ class Tls(NamedTuple):
     admits: Callable[[str | None], bool] = lambda _: False
 
 
-def tls_of(trust: Trust | None) -> Tls:
+def tls_settings(trust: Trust | None) -> Tls:
     """Return TLS settings that accept export keys and, with `trust`, node certificates.
 
     `trust` is given on a multi-node cluster. A client with neither credential is rejected after the
@@ -65,10 +65,10 @@ def tls_of(trust: Trust | None) -> Tls:
     return Tls(lambda psk: psk_context(psk, trust.server_context(guests=True)), trust.admits)
 
 
-def offer_of(export: Export, name: str | None = None) -> Offer:
+def offer_of(export: Export, name: str | None = None) -> ExportOffer:
     """Return the handshake offer for an export, optionally under another name."""
     flags = FLAGS | Flags.READ_ONLY if export.disk.read_only else FLAGS
-    return Offer(
+    return ExportOffer(
         export.name if name is None else name,
         export.disk.size,
         flags,
@@ -84,10 +84,10 @@ class NbdServer:
         self._directory = directory
         self._exports: dict[str, Export] = {}
         self._listeners: dict[str, asyncio.Server] = {}
-        self._network: list[asyncio.Server] = []
+        self._tcp_servers: list[asyncio.Server] = []
         self._sessions: dict[str, set[Transmission]] = {}
         self._all_disconnected: dict[str, asyncio.Event] = {}
-        self.waiting: Admission[Handshake] = Admission(WAITING_MAX)
+        self.handshakes: Admission[Handshake] = Admission(HANDSHAKES_MAX)
 
     def export(self, name: str) -> Export | None:
         """Return the export with this name, or None."""
@@ -119,7 +119,7 @@ class NbdServer:
                 lambda: Handshake(self, only=export.name), short
             )
         path.chmod(0o600)
-        leave_to_owner(path)
+        chown_to_owner(path)
         return path
 
     async def remove(self, name: str) -> None:
@@ -144,19 +144,21 @@ class NbdServer:
         """Listen for TLS clients and return the bound port."""
         loop = asyncio.get_running_loop()
         server = await loop.create_server(lambda: Handshake(self, tls=tls), host, port)
-        self._network.append(server)
+        self._tcp_servers.append(server)
         return int(server.sockets[0].getsockname()[1])
 
     async def close(self) -> None:
         """Stop listening and disconnect all clients."""
-        for server in self._network:
+        for server in self._tcp_servers:
             server.close()
-        for handshake in list(self.waiting):
+        for handshake in list(self.handshakes):
             handshake.abort()
         for name in self.names:
             await self.remove(name)
 
-    def begin(self, handshake: Handshake, negotiated: NegotiatedOptions) -> Transmission | None:
+    def create_session(
+        self, handshake: Handshake, negotiated: NegotiatedOptions
+    ) -> Transmission | None:
         """Create a session for a client that has negotiated an export.
 
         Return None if the export is gone or has too many connections.
@@ -165,7 +167,7 @@ class NbdServer:
         sessions = self._sessions.get(negotiated.name)
         if export is None or sessions is None or len(sessions) >= CONNECTIONS_MAX:
             return None
-        self.waiting.discard(handshake)
+        self.handshakes.discard(handshake)
         session = Transmission(
             export,
             negotiated,
@@ -181,7 +183,7 @@ class NbdServer:
         if not sessions and name in self._all_disconnected:
             self._all_disconnected[name].set()
 
-    def clients(self, name: str) -> int:
+    def client_count(self, name: str) -> int:
         """Return the number of connections to an export."""
         return len(self._sessions.get(name, ()))
 
@@ -201,20 +203,20 @@ class Handshake(asyncio.Protocol):
         self, server: NbdServer, *, only: str | None = None, tls: Tls | None = None
     ) -> None:
         self._server = server
-        self._only = only
+        self._socket_export = only
         self._tls = tls
         self._psk = Psk(server.key_of)
         self._negotiation = Negotiation(self._find, self._list_exports, tls=tls is not None)
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._upgrade: asyncio.Task[None] | None = None
-        self._until = 0.0
+        self._deadline = 0.0
         self.origin = ""
 
     @property
     def local(self) -> bool:
         """True if the client runs on this machine and so cannot survive its crash."""
-        return self._only is not None
+        return self._socket_export is not None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the greeting. Admitting this client may evict older pending handshakes."""
@@ -222,33 +224,33 @@ class Handshake(asyncio.Protocol):
         peer = transport.get_extra_info("peername")
         self.origin = origin_of(str(peer[0])) if isinstance(peer, tuple) else "local"
         loop = asyncio.get_running_loop()
-        self._until = loop.time() + HANDSHAKE_S
-        if not self._server.waiting.admit(self, loop.time()):
+        self._deadline = loop.time() + HANDSHAKE_TIMEOUT_S
+        if not self._server.handshakes.admit(self, loop.time()):
             self.abort()
             return
-        self._timer = loop.call_later(HANDSHAKE_S, self.abort)
+        self._timer = loop.call_later(HANDSHAKE_TIMEOUT_S, self.abort)
         self._transport.write(self._negotiation.greeting())
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Clean up after a client that disconnected during the handshake."""
         del exc
-        self._end()
+        self._cleanup()
 
-    def _end(self) -> None:
-        self._server.waiting.discard(self)
+    def _cleanup(self) -> None:
+        self._server.handshakes.discard(self)
         if self._timer is not None:
             self._timer.cancel()
         self._transport = None
 
     def due(self) -> float:
         """Return the handshake deadline in event loop time."""
-        return self._until
+        return self._deadline
 
     def abort(self) -> None:
         """Abort the connection."""
         if self._transport is not None:
             self._transport.abort()
-        self._end()
+        self._cleanup()
 
     def data_received(self, data: bytes) -> None:
         """Process the complete options received so far and send the replies."""
@@ -266,19 +268,21 @@ class Handshake(asyncio.Protocol):
         elif self._negotiation.start_tls:
             self._transport.pause_reading()
             self._upgrade = asyncio.get_running_loop().create_task(self._start_tls())
-        elif self._negotiation.agreed is not None:
-            self._switch(self._negotiation.agreed)
+        elif self._negotiation.negotiated is not None:
+            self._start_transmission(self._negotiation.negotiated)
 
-    def _switch(self, negotiated: NegotiatedOptions) -> None:
+    def _start_transmission(self, negotiated: NegotiatedOptions) -> None:
         transport = self._transport
         assert transport is not None
-        session = self._server.begin(self, negotiated._replace(name=negotiated.name or self._only or ""))
+        session = self._server.create_session(
+            self, negotiated._replace(name=negotiated.name or self._socket_export or "")
+        )
         if session is None:
             self.abort()
             return
-        self._end()
+        self._cleanup()
         transport.set_protocol(session)
-        session.begin(transport, self._negotiation.rest())
+        session.begin(transport, self._negotiation.take_remaining())
 
     async def _start_tls(self) -> None:
         transport, tls = self._transport, self._tls
@@ -291,7 +295,7 @@ class Handshake(asyncio.Protocol):
                 self,
                 tls.context(self._psk),
                 server_side=True,
-                ssl_handshake_timeout=HANDSHAKE_S,
+                ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
             )
         except (OSError, TimeoutError) as error:  # ssl.SSLError is an OSError
             log.info("a TLS handshake failed: %s", error)
@@ -305,26 +309,26 @@ class Handshake(asyncio.Protocol):
             self.abort()
             return
         self._transport = tls_transport
-        self._negotiation.secured()
+        self._negotiation.on_tls_established()
         # The TLS transport may never have been paused.
         with contextlib.suppress(RuntimeError):
             tls_transport.resume_reading()
 
-    def _allowed(self) -> Sequence[str]:
+    def _allowed_names(self) -> Sequence[str]:
         """Return the names of the exports that this client may see."""
-        if self._only is not None:
-            return [self._only]
+        if self._socket_export is not None:
+            return [self._socket_export]
         if self._psk.identity:
             return [self._psk.identity]
         return self._server.names
 
-    def _find(self, name: str) -> Offer | None:
-        allowed = self._allowed()
+    def _find(self, name: str) -> ExportOffer | None:
+        allowed = self._allowed_names()
         if name == "" and len(allowed) == 1:
             name = allowed[0]
         export = self._server.export(name)
         return None if export is None or name not in allowed else offer_of(export)
 
-    def _list_exports(self) -> list[Offer]:
-        allowed_exports = [self._server.export(name) for name in self._allowed()]
+    def _list_exports(self) -> list[ExportOffer]:
+        allowed_exports = [self._server.export(name) for name in self._allowed_names()]
         return [offer_of(export) for export in allowed_exports if export is not None]

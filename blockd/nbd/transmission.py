@@ -20,10 +20,10 @@ from typing import cast
 
 from blockd.nbd import wire
 from blockd.nbd.export import Export
-from blockd.nbd.negotiation import ALLOCATION, DIFFERENCE, NegotiatedOptions
-from blockd.nbd.wire import Command, Error, Flag, Replies, Request, StatusRun
+from blockd.nbd.negotiation import ALLOCATION, CHANGED_SINCE, NegotiatedOptions
+from blockd.nbd.wire import Command, Error, Flag, ReplyEncoder, Request, StatusRun
 from core.errors import Corrupt, Full, Refused, RingstackError
-from core.runtime.malloc_tuning import unfilled
+from core.runtime.malloc_tuning import uninitialized_buffer
 from volume.contract import Extent, Fenced, WriteAcceptance
 
 log = logging.getLogger("ringstack.nbd")
@@ -42,7 +42,7 @@ FUA, PAYLOAD_LEN = (
 )  # Plain integers, because every request checks them.
 # FUA is also valid on every command (proto.md, "Command flags") and is ignored by those that do not
 # write.
-ALLOWED: dict[int, int] = {
+ALLOWED_FLAGS: dict[int, int] = {
     Command.READ: int(Flag.DF),
     Command.WRITE: 0,
     Command.FLUSH: 0,
@@ -51,7 +51,7 @@ ALLOWED: dict[int, int] = {
     Command.WRITE_ZEROES: int(Flag.NO_HOLE | Flag.FAST_ZERO),
     Command.BLOCK_STATUS: int(Flag.REQ_ONE),
 }
-WRITING = frozenset({Command.WRITE, Command.TRIM, Command.WRITE_ZEROES})
+WRITE_COMMANDS = frozenset({Command.WRITE, Command.TRIM, Command.WRITE_ZEROES})
 
 
 class Transmission(asyncio.BufferedProtocol):
@@ -72,10 +72,10 @@ class Transmission(asyncio.BufferedProtocol):
         outlives: bool = False,
     ) -> None:
         self._export = export
-        self._outlives = outlives
+        self._force_fua = outlives
         self._extended = negotiated.extended
         self._contexts = negotiated.contexts
-        self._replies = Replies(structured=negotiated.structured, extended=negotiated.extended)
+        self._replies = ReplyEncoder(structured=negotiated.structured, extended=negotiated.extended)
         self._on_closed = on_closed
         self._transport: asyncio.Transport | None = None
         self._buffer = bytearray(BUFFER_BYTES)
@@ -85,8 +85,8 @@ class Transmission(asyncio.BufferedProtocol):
         self._payload = bytearray()
         self._payload_end = 0
         # Tasks, and markers for requests that have no task.
-        self._running: set[object] = set()
-        self._bytes = 0
+        self._in_flight: set[object] = set()
+        self._in_flight_bytes = 0
         self._writing_paused = False  # True while the client is not reading its replies.
         self._reading_paused = False  # True while reading is paused for backpressure.
         self._closing = False
@@ -111,7 +111,7 @@ class Transmission(asyncio.BufferedProtocol):
         """Drop the transport. In-flight requests run to completion."""
         del exc
         self._transport = None
-        if not self._running:
+        if not self._in_flight:
             self._on_closed()
 
     def eof_received(self) -> bool:
@@ -165,7 +165,7 @@ class Transmission(asyncio.BufferedProtocol):
 
     def _close_when_idle(self) -> None:
         self._closing = True
-        if not self._running and self._transport is not None:
+        if not self._in_flight and self._transport is not None:
             self._transport.close()
 
     def _pause_reading(self) -> None:
@@ -177,7 +177,7 @@ class Transmission(asyncio.BufferedProtocol):
         if (
             not self._reading_paused
             or self._writing_paused
-            or self._full()
+            or self._at_limit()
             or self._transport is None
         ):
             return
@@ -185,14 +185,14 @@ class Transmission(asyncio.BufferedProtocol):
         self._transport.resume_reading()
         self._parse_or_abort()
 
-    def _full(self) -> bool:
-        return len(self._running) >= REQUESTS_MAX or self._bytes >= BYTES_MAX
+    def _at_limit(self) -> bool:
+        return len(self._in_flight) >= REQUESTS_MAX or self._in_flight_bytes >= BYTES_MAX
 
     # -- Requests ---------------------------------------------------------------------------------
 
     def _parse(self) -> None:
         while self._request is None and not self._closing:
-            if self._full():
+            if self._at_limit():
                 self._pause_reading()
             if self._reading_paused:
                 return
@@ -222,7 +222,7 @@ class Transmission(asyncio.BufferedProtocol):
         if request.length > wire.PAYLOAD_BYTES_MAX:
             raise Corrupt("TooLong", f"a payload of {request.length} bytes is too large")
         buffered = min(self._end - self._start, request.length)
-        self._payload = unfilled(request.length)
+        self._payload = uninitialized_buffer(request.length)
         self._payload[:buffered] = self._buffer[self._start : self._start + buffered]
         self._start += buffered
         self._request, self._payload_end = request, buffered
@@ -241,21 +241,25 @@ class Transmission(asyncio.BufferedProtocol):
             return
         if request.command == Command.FLUSH and self._try_fast_flush(request):
             return
-        self._bytes += max(len(payload), self._reply_bytes(request))
+        self._in_flight_bytes += max(len(payload), self._reply_bytes(request))
         if request.command == Command.WRITE and self._try_fast_write(request, payload):
             return
         task = asyncio.get_running_loop().create_task(self._run(request, payload))
-        self._running.add(task)
+        self._in_flight.add(task)
         task.add_done_callback(self._on_request_done)
 
     def _try_fast_write(self, request: Request, payload: bytes | bytearray) -> bool:
         """Try to complete a write without a task, and return True if it was accepted.
 
-        A small write usually does not need to wait. Any other case is left to `_run`, which reports
-        errors.
+        A small write usually does not need to wait. Any other case is left to `_status_run`, which
+        reports errors.
         """
         durable = self._is_durable(request)
-        if durable or not self._export.free or self._validation_error(request) is not None:
+        if (
+            durable
+            or not self._export.is_unrestricted
+            or self._validation_error(request) is not None
+        ):
             return False
         marker = object()
         on_done = partial(self._reply_to_fast_write, request, len(payload), marker)
@@ -265,7 +269,7 @@ class Transmission(asyncio.BufferedProtocol):
             return False
         if outcome == WriteAcceptance.NO:
             return False
-        self._running.add(marker)
+        self._in_flight.add(marker)
         # Defer the reply, so that the volume's own sends for this write go first.
         if outcome == WriteAcceptance.YES:
             asyncio.get_running_loop().call_soon(on_done, False)
@@ -273,7 +277,7 @@ class Transmission(asyncio.BufferedProtocol):
 
     def _is_durable(self, request: Request) -> bool:
         """Return True if a write must survive a machine crash before it is acknowledged."""
-        return self._outlives or bool(request.flags & FUA)
+        return self._force_fua or bool(request.flags & FUA)
 
     def _reply_to_fast_write(
         self,
@@ -286,20 +290,20 @@ class Transmission(asyncio.BufferedProtocol):
 
         The write fails if the attachment ended before the write became durable.
         """
-        self._bytes -= byte_count
+        self._in_flight_bytes -= byte_count
         reply = self._replies.done(request)
         if not durable:
             try:
                 self._export.disk.check()
             except RingstackError as failure:
-                reply = self._replies.error(request, number_of(failure), failure.message)
+                reply = self._replies.error(request, nbd_error_for(failure), failure.message)
         if self._transport is not None:
             self._transport.write(reply)
         self._on_request_done(marker)
 
     def _try_fast_flush(self, request: Request) -> bool:
         """Reply to a flush immediately if nothing is pending, and return True if so."""
-        if not self._export.free or self._validation_error(request) is not None:
+        if not self._export.is_unrestricted or self._validation_error(request) is not None:
             return False
         try:
             if not self._export.disk.flushed():
@@ -315,10 +319,10 @@ class Transmission(asyncio.BufferedProtocol):
         return min(request.length, wire.PAYLOAD_BYTES_MAX) if request.command == Command.READ else 0
 
     def _on_request_done(self, task_or_marker: object) -> None:
-        self._running.discard(task_or_marker)
-        if not self._running and self._closing and self._transport is not None:
+        self._in_flight.discard(task_or_marker)
+        if not self._in_flight and self._closing and self._transport is not None:
             self._transport.close()
-        if not self._running and self._transport is None:
+        if not self._in_flight and self._transport is None:
             self._on_closed()
         self._resume_reading()
 
@@ -328,17 +332,17 @@ class Transmission(asyncio.BufferedProtocol):
             error = self._validation_error(request)
             if error is None:
                 await self._export.admit(
-                    writing=request.command in WRITING, byte_count=self._cost(request)
+                    writing=request.command in WRITE_COMMANDS, byte_count=self._cost(request)
                 )
                 reply_parts = await self._execute(request, payload)
             else:
                 reply_parts = [self._replies.error(request, *error)]
         except RingstackError as failure:
-            reply_parts = [self._replies.error(request, number_of(failure), failure.message)]
+            reply_parts = [self._replies.error(request, nbd_error_for(failure), failure.message)]
         except MemoryError:
             reply_parts = [self._replies.error(request, Error.ENOMEM)]
         finally:
-            self._bytes -= max(len(payload), self._reply_bytes(request))
+            self._in_flight_bytes -= max(len(payload), self._reply_bytes(request))
         if self._transport is not None:
             for part in reply_parts:
                 self._transport.write(part)
@@ -350,16 +354,16 @@ class Transmission(asyncio.BufferedProtocol):
     def _validation_error(self, request: Request) -> tuple[Error, str] | None:
         """Return the error and message for an invalid request, or None if it is valid."""
         command = request.command
-        if command not in ALLOWED:
+        if command not in ALLOWED_FLAGS:
             return Error.EINVAL, "the command is not known"
-        allowed = ALLOWED[command] | FUA
+        allowed = ALLOWED_FLAGS[command] | FUA
         if command == Command.WRITE and self._extended:
             allowed |= PAYLOAD_LEN
             if not request.flags & PAYLOAD_LEN:
                 return Error.EINVAL, "a write requires a payload"
         if request.flags & ~allowed:
             return Error.EINVAL, "a flag is not valid for this command"
-        if command in WRITING and self._export.disk.read_only:
+        if command in WRITE_COMMANDS and self._export.disk.read_only:
             return Error.EPERM, "the export is read-only"
         if command == Command.FLUSH:
             return (Error.EINVAL, "a flush must not specify a range") if request.length else None
@@ -367,7 +371,7 @@ class Transmission(asyncio.BufferedProtocol):
 
     def _range_error(self, request: Request, command: int) -> tuple[Error, str] | None:
         if request.offset + request.length > self._export.disk.size:
-            number = Error.ENOSPC if command in WRITING else Error.EINVAL
+            number = Error.ENOSPC if command in WRITE_COMMANDS else Error.EINVAL
             return number, "the range extends beyond the end of the export"
         if request.length == 0:
             return Error.EINVAL, "the range is empty"
@@ -423,20 +427,20 @@ class Transmission(asyncio.BufferedProtocol):
         for number, context in self._contexts.items():
             if context == ALLOCATION:
                 runs = await self._export.disk.extents(request.offset, length)
-                states = [_run(run, 0, wire.STATE_HOLE | wire.STATE_ZERO) for run in runs]
+                states = [_status_run(run, 0, wire.STATE_HOLE | wire.STATE_ZERO) for run in runs]
             else:
-                since = self._export.snapshots[context.removeprefix(DIFFERENCE)]
+                since = self._export.snapshots[context.removeprefix(CHANGED_SINCE)]
                 runs = await self._export.disk.changed(since, request.offset, length)
-                states = [_run(run, wire.STATE_DIRTY, 0) for run in runs]
+                states = [_status_run(run, wire.STATE_DIRTY, 0) for run in runs]
             rows.append((number, states[:1] if first_only else states[:RUNS_MAX]))
         return [self._replies.status(request, rows)]
 
 
-def _run(extent: Extent, data: int, hole: int) -> StatusRun:
+def _status_run(extent: Extent, data: int, hole: int) -> StatusRun:
     return StatusRun(min(extent.length, LENGTH_MAX), data if extent.data else hole)
 
 
-def number_of(failure: RingstackError) -> Error:
+def nbd_error_for(failure: RingstackError) -> Error:
     """Map a Ringstack error to an NBD error number."""
     if isinstance(failure, Fenced):
         return Error.ESHUTDOWN

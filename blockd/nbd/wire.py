@@ -189,7 +189,7 @@ def option_reply(option: int, kind: Reply, data: bytes = b"") -> bytes:
     return OPTION_REPLY.pack(OPTION_REPLY_MAGIC, option, kind, len(data)) + data
 
 
-class Replies:
+class ReplyEncoder:
     """Encoder for replies in the negotiated format: simple, structured or extended."""
 
     def __init__(self, *, structured: bool, extended: bool) -> None:
@@ -250,7 +250,7 @@ class Replies:
         return STRUCTURED_REPLY.pack(STRUCTURED_REPLY_MAGIC, flags, kind, request.cookie, length)
 
 
-class Fields:
+class OptionReader:
     """Parser for the data of an option.
 
     Its methods raise Corrupt if the data is too short or too long.
@@ -258,7 +258,7 @@ class Fields:
 
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self._at = 0
+        self._offset = 0
 
     def number(self, size: int) -> int:
         """Read an unsigned integer of `size` bytes."""
@@ -280,12 +280,12 @@ class Fields:
 
     def end(self) -> None:
         """Raise Corrupt if any data remains."""
-        if self._at != len(self._data):
+        if self._offset != len(self._data):
             raise Corrupt("TooLong", "an option has trailing bytes")
 
     def _consume(self, size: int) -> bytes:
-        part = self._data[self._at : self._at + size]
+        part = self._data[self._offset : self._offset + size]
         if len(part) != size:
             raise Corrupt("TooShort", "an option is truncated")
-        self._at += size
+        self._offset += size
         return part

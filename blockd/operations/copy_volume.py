@@ -8,9 +8,9 @@ from core.errors import NotFound, Refused
 from core.jobs.attempt import confirm
 from volume.contract import Disk, Volumes
 
-PIECE_BYTES = 1 << 20
+COPY_BYTES = 1 << 20
 WINDOW_BYTES = 1 << 30
-COPY = "copy"  # The owner name under which a volume is attached while it is being created.
+COPY_OWNER = "copy"  # The owner name under which a volume is attached while it is being created.
 
 
 class WriterChanged(Refused):
@@ -23,7 +23,7 @@ class WriterChanged(Refused):
         super().__init__("WrittenSince", "the volume was written to after the copy was requested")
 
 
-async def owner_of(volumes: Volumes, volume_id: str) -> str:
+async def get_last_owner(volumes: Volumes, volume_id: str) -> str:
     """Return the owner of a volume's last attachment, or "" if it does not exist.
 
     A job that overwrites the volume records this owner, and fails if the owner has changed.
@@ -63,8 +63,8 @@ async def copy(
     source = await volumes.view(source_id, snapshot_id=snapshot_id, of=of)
     try:
         with suppress(WriterChanged):
-            writer = await last_writer(volumes, target_id, "", COPY)
-            target = await volumes.attach(target_id, COPY, writer)
+            writer = await last_writer(volumes, target_id, "", COPY_OWNER)
+            target = await volumes.attach(target_id, COPY_OWNER, writer)
             try:
                 await copy_extents(source, target)
             finally:
@@ -81,7 +81,7 @@ async def copy_extents(source: Disk, target: Disk) -> None:
             if not extent.data:
                 continue
             end = extent.offset + extent.length
-            for offset in range(extent.offset, end, PIECE_BYTES):
-                length = min(PIECE_BYTES, end - offset)
+            for offset in range(extent.offset, end, COPY_BYTES):
+                length = min(COPY_BYTES, end - offset)
                 await target.write(offset, await source.read(offset, length))
     await target.flush()

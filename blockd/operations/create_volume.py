@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from blockd.access import caller_project_id, get_visible_row
-from blockd.api.schemas import as_bool, number, stripped
+from blockd.api.schemas import as_bool, parse_integer, stripped
 from blockd.db import (
     backups,
     disabled_services,
@@ -26,7 +26,7 @@ from blockd.fault import resource_not_found
 from blockd.operations.filesystems import Filesystem
 from blockd.service import GIB, ZONE, Service
 from blockd.times import parse_time
-from core.api.context import NOTHING, RequestContext
+from core.api.context import EMPTY_TARGET, RequestContext
 from core.api.fault import Fault, bad_request
 from core.auth.service_token import is_service
 from core.errors import Conflict, NotFound
@@ -38,7 +38,7 @@ from volume.contract import SIZE_MAX
 
 SOURCES = ("snapshot_id", "source_volid", "imageRef", "backup_id")
 GIB_MAX = SIZE_MAX // GIB
-COPY_S = 86_400  # Deadline that allows for copying a large volume.
+COPY_DEADLINE_S = 86_400  # Deadline that allows for copying a large volume.
 # Metadata key that requests a clone of the source as it was at a past time.
 POINT_IN_TIME_KEY = "ringstack:at"
 IMAGE_ATTRIBUTES = ("container_format", "disk_format", "min_disk", "min_ram", "size", "checksum")
@@ -55,18 +55,18 @@ class Source(NamedTuple):
     size: int = 0
     type_id: str | None = None
     type_name: str | None = None
-    parameters: Mapping[str, Any] = NOTHING
-    columns: Mapping[str, Any] = NOTHING
+    parameters: Mapping[str, Any] = EMPTY_TARGET
+    columns: Mapping[str, Any] = EMPTY_TARGET
     encrypted: bool = False
 
-    def job(self, *, encrypted: bool) -> tuple[str, int]:
+    def job_kind_and_deadline(self, *, encrypted: bool) -> tuple[str, int]:
         """Return the job kind and deadline in seconds for creating from this source."""
         if self.kind != "empty" and self.encrypted != encrypted:
-            return job_queue.COPY, COPY_S
+            return job_queue.COPY, COPY_DEADLINE_S
         return job_queue.CREATE, 7200 if self.kind == "image" else 600
 
 
-class Disk(msgspec.Struct):
+class BlockDeviceMapping(msgspec.Struct):
     """An entry of `block_device_mapping`, a property of images of servers."""
 
     source_type: str | None = None
@@ -93,7 +93,7 @@ def root_snapshot(image: Image) -> str | None:
         return None
     try:
         disks = msgspec.json.decode(
-            image.properties.get("block_device_mapping", "[]"), type=list[Disk]
+            image.properties.get("block_device_mapping", "[]"), type=list[BlockDeviceMapping]
         )
     except msgspec.MsgspecError:
         return None  # Image properties are untrusted input.
@@ -145,17 +145,17 @@ async def resolve_source(
         Fault: 400, 403, 404 or 409 if the source is invalid or not accessible.
     """
     if body.get("snapshot_id"):
-        return await _snapshot(db, context, body["snapshot_id"])
+        return await _snapshot_source(db, context, body["snapshot_id"])
     if body.get("source_volid"):
-        return await _volume(db, service, context, body)
+        return await _volume_source(db, service, context, body)
     if body.get("backup_id"):
-        return await _backup(db, context, body["backup_id"])
+        return await _backup_source(db, context, body["backup_id"])
     if body.get("imageRef"):
-        return await _image(db, service, context, body["imageRef"])
+        return await _image_source(db, service, context, body["imageRef"])
     return Source()
 
 
-async def _image(
+async def _image_source(
     db: Connection, service: Service, context: RequestContext, reference: str
 ) -> Source:
     context.allow("volume:create_from_image", of={"project_id": caller_project_id(context)})
@@ -163,7 +163,7 @@ async def _image(
     snapshot_id = root_snapshot(image)
     if snapshot_id:
         await check_image_snapshot(db, context, snapshot_id)
-        return await _snapshot(db, context, snapshot_id)
+        return await _snapshot_source(db, context, snapshot_id)
     return Source(
         "image",
         image_gib(image),
@@ -173,7 +173,7 @@ async def _image(
     )
 
 
-async def _snapshot(db: Connection, context: RequestContext, snapshot_id: str) -> Source:
+async def _snapshot_source(db: Connection, context: RequestContext, snapshot_id: str) -> Source:
     row = await get_visible_row(db, context, snapshots.TABLE, snapshot_id, "Snapshot")
     if row["status"] != "available":
         raise bad_request(f"Invalid snapshot: {row['id']} is {row['status']}, not available.")
@@ -206,7 +206,7 @@ async def point_in_time_parameters(
     """
     text = metadata.get(POINT_IN_TIME_KEY)
     if text is None:
-        return NOTHING
+        return EMPTY_TARGET
     time_us, now_us = parse_time(str(text)), service.now_us()
     if time_us is None or time_us > now_us:
         raise bad_request(
@@ -223,12 +223,14 @@ async def point_in_time_parameters(
     return {"time_us": time_us}
 
 
-async def _volume(
+async def _volume_source(
     db: Connection, service: Service, context: RequestContext, body: dict[str, Any]
 ) -> Source:
     row = await get_visible_row(db, context, volumes.TABLE, body["source_volid"], "Volume")
     volumes.check_status(row, "available", "in-use")
-    point_in_time = await point_in_time_parameters(db, service, row, body.get("metadata") or NOTHING)
+    point_in_time = await point_in_time_parameters(
+        db, service, row, body.get("metadata") or EMPTY_TARGET
+    )
     return Source(
         "volume",
         row["size"],
@@ -243,14 +245,14 @@ async def _volume(
     )
 
 
-async def _backup(db: Connection, context: RequestContext, backup_id: str) -> Source:
+async def _backup_source(db: Connection, context: RequestContext, backup_id: str) -> Source:
     row = await get_visible_row(db, context, backups.TABLE, backup_id, "Backup")
     if row["status"] != "available":
         raise bad_request(f"Invalid backup: {row['id']} is {row['status']}, not available.")
     return Source("backup", row["size"], parameters={"backup_id": row["id"]})
 
 
-def size_of(body: dict[str, Any], source: Source) -> int:
+def resolve_size(body: dict[str, Any], source: Source) -> int:
     """Return the requested size in GiB, defaulting to the size of the source.
 
     Raises:
@@ -261,7 +263,7 @@ def size_of(body: dict[str, Any], source: Source) -> int:
         if not source.size:
             raise bad_request("Volume 'size' must be an integer and greater than 0.")
         return source.size
-    size = number(requested_size, "size", 1, GIB_MAX)
+    size = parse_integer(requested_size, "size", 1, GIB_MAX)
     if size < source.size:
         raise bad_request(
             f"Volume size '{size}'GB cannot be smaller than the {source.kind}'s size "
@@ -314,7 +316,7 @@ async def begin(
     if filesystem is not None:
         assert source.kind == "empty", "only a blank volume is formatted"
         source = source._replace(parameters={"filesystem": msgspec.to_builtins(filesystem)})
-    size = size_of(body, source)
+    size = resolve_size(body, source)
     type_row = await resolve_type(db, context, body, source)
     zone = body.get("availability_zone") or ZONE
     if zone != ZONE:
@@ -341,7 +343,7 @@ async def begin(
         backup_id = source.parameters["backup_id"]
         await backups.begin_restore(db, service, context, backup_id, row, fresh=True)
     else:
-        job_kind, deadline_s = source.job(encrypted=row["encrypted"])
+        job_kind, deadline_s = source.job_kind_and_deadline(encrypted=row["encrypted"])
         await job_queue.add(
             db,
             service,

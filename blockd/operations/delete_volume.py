@@ -44,16 +44,16 @@ async def begin(
     Raises:
         Fault: 400 or 409 if the volume cannot be deleted. Nothing has changed in that case.
     """
-    snapshot_rows = await check(db, service, context, row, cascade=cascade, force=force)
+    snapshot_rows = await check_deletable(db, service, context, row, cascade=cascade, force=force)
     await volumes.begin(db, service, row, VolumeEvent.FORCE_DELETE if force else event)
     for snapshot_row in snapshot_rows:
-        await snapshots.move(db, service, snapshot_row["id"], SnapshotEvent.FORCE_DELETE)
+        await snapshots.transition(db, service, snapshot_row["id"], SnapshotEvent.FORCE_DELETE)
     await job_queue.end_for(db, row["id"], "volume.unstick", "volume.refuse")
     if not row["placed"]:
         await volumes.remove(db, row)
         return
     await job_queue.add(
-        db, service, context, "volume.delete", row["id"], deadline_s=job_queue.REMOVE_S
+        db, service, context, "volume.delete", row["id"], deadline_s=job_queue.DELETE_DEADLINE_S
     )
 
 
@@ -66,7 +66,7 @@ async def delete_if_unreferenced(
     being deleted, a job retries later.
     """
     row = await rows.by_id(db, volumes.TABLE, volume_id)
-    delete_context = context.under(service.policy, "volume:delete")
+    delete_context = context.with_policy(service.policy, "volume:delete")
     if row is None or row["status"] == "deleting":
         return
     if row["project_id"] != delete_context.identity.project_id:
@@ -83,7 +83,7 @@ async def delete_if_unreferenced(
             row,
             cascade=service_owned,
             force=service_owned,
-            event=VolumeEvent.GIVE_UP,
+            event=VolumeEvent.DELETE_BY_SERVICE,
         )
     except Refused as error:
         if await _is_only_busy(db, row):
@@ -104,7 +104,7 @@ async def _is_only_busy(db: Connection, row: Row) -> bool:
     return bool(snapshot_rows) or await references.has_pending_job(db, row)
 
 
-async def check(
+async def check_deletable(
     db: Connection,
     service: Service,
     context: RequestContext,

@@ -43,12 +43,14 @@ def _connection_field(row: Row, name: str) -> str:
     return str(data.get(name) or "")
 
 
-async def nodes_of(service: Service, engine_ids: Sequence[str]) -> dict[str, str]:
+async def get_export_nodes(service: Service, engine_ids: Sequence[str]) -> dict[str, str]:
     """Map each exported library volume in `engine_ids` to its node."""
     volume_columns, attachment_columns = volume_table.c, attachment_table.c
     statement = (
         sa.select(volume_columns.engine_id, attachment_columns.connection)
-        .select_from(attachment_table.join(volume_table, volume_columns.id == attachment_columns.volume_id))
+        .select_from(
+            attachment_table.join(volume_table, volume_columns.id == attachment_columns.volume_id)
+        )
         .where(volume_columns.engine_id.in_(engine_ids), attachment_columns.status != "reserved")
     )
     async with service.database.read() as db:
@@ -98,7 +100,7 @@ async def open_export(
     if current_row is None or current_row["status"] == AttachmentEvent.EXPIRED.value.to:
         # A concurrent detach may have tried to close the export before it existed.
         for name in {host_node, node}:
-            await _close_at(service, name, row["id"])
+            await _close_on_node(service, name, row["id"])
         raise NotFound("Over", f"attachment {row['id']} has ended")
     return info
 
@@ -117,9 +119,9 @@ async def close_export(service: Service, row: Row, host: str = "") -> None:
     """
     via = _connection_field(row, "via")
     if via:
-        await _close_at(service, via, row["id"])
+        await _close_on_node(service, via, row["id"])
     node = node_of(row) if row["connection"] else service.nodes.node_for_host(host)
-    reason = await _close_at(service, node, row["id"])
+    reason = await _close_on_node(service, node, row["id"])
     if not reason:
         return
     async with service.database.read() as db:
@@ -127,9 +129,7 @@ async def close_export(service: Service, row: Row, host: str = "") -> None:
     if volume is not None:
         log.warning("forcibly detaching volume %s from a node: %s", volume["id"], reason)
         info = await service.volumes.describe(volume["engine_id"])
-        fencing_disk = await service.volumes.attach(
-            info.id, f"{FENCING_OWNER} after {info.writer}"
-        )
+        fencing_disk = await service.volumes.attach(info.id, f"{FENCING_OWNER} after {info.writer}")
         await fencing_disk.close()
         await _clear_connections(service, volume["id"], node)
 
@@ -150,13 +150,15 @@ async def _clear_connections(service: Service, volume_id: str, node: str) -> Non
     ]
     for attachment_row in lost:
         if _connection_field(attachment_row, "via"):
-            await _close_at(service, _connection_field(attachment_row, "via"), attachment_row["id"])
+            await _close_on_node(
+                service, _connection_field(attachment_row, "via"), attachment_row["id"]
+            )
     async with service.database.write() as db:
         ids = [attachment_row["id"] for attachment_row in lost]
         await rows.update_where(db, table, {"connection": None}, table.c.id.in_(ids))
 
 
-async def _close_at(service: Service, node: str, name: str) -> str:
+async def _close_on_node(service: Service, node: str, name: str) -> str:
     """Close an export on a node.
 
     Return "" on success, or the reason if the whole node is unreachable.
@@ -181,7 +183,7 @@ async def flush(service: Service, engine_id: str) -> None:
     Raises:
         Unavailable: The volume is attached and its block daemon is unreachable.
     """
-    for node in (await nodes_of(service, [engine_id])).values():
+    for node in (await get_export_nodes(service, [engine_id])).values():
         await service.nodes.exports(node).flush(engine_id)
 
 
@@ -192,7 +194,7 @@ async def resize(service: Service, engine_id: str, size: int) -> None:
         Conflict: The size is smaller than the current one (code "Shrink").
         Unavailable: The volume or its block daemon is unreachable.
     """
-    export_nodes = await nodes_of(service, [engine_id])
+    export_nodes = await get_export_nodes(service, [engine_id])
     if engine_id in export_nodes:
         await service.nodes.exports(export_nodes[engine_id]).resize(engine_id, size)
     else:
@@ -209,7 +211,7 @@ async def snapshot_together(service: Service, pairs: Sequence[tuple[str, str]]) 
     snapshots. One of these nodes also snapshots the unexported volumes. The snapshot IDs must be
     new, because snapshots left by an earlier attempt are from another time.
     """
-    export_nodes = await nodes_of(service, [engine_id for engine_id, _ in pairs])
+    export_nodes = await get_export_nodes(service, [engine_id for engine_id, _ in pairs])
     nodes = sorted(set(export_nodes.values()))
     pairs_by_node: dict[str, list[tuple[str, str]]] = {node: [] for node in nodes}
     for engine_id, snapshot_id in pairs:
@@ -220,15 +222,21 @@ async def snapshot_together(service: Service, pairs: Sequence[tuple[str, str]]) 
     if len(nodes) == 1:
         await service.nodes.exports(nodes[0]).snapshot_together(pairs_by_node[nodes[0]])
     elif nodes:
-        await _snapshot_across(service, pairs_by_node)
+        await _snapshot_across_nodes(service, pairs_by_node)
 
 
-async def _snapshot_across(service: Service, pairs_by_node: dict[str, list[tuple[str, str]]]) -> None:
-    clients = [(service.nodes.exports(node), node_pairs) for node, node_pairs in pairs_by_node.items()]
+async def _snapshot_across_nodes(
+    service: Service, pairs_by_node: dict[str, list[tuple[str, str]]]
+) -> None:
+    clients = [
+        (service.nodes.exports(node), node_pairs) for node, node_pairs in pairs_by_node.items()
+    ]
     holds = [(client, [engine_id for engine_id, _ in node_pairs]) for client, node_pairs in clients]
     try:
         await asyncio.gather(*(client.hold(engine_ids) for client, engine_ids in holds))
-        await asyncio.gather(*(client.snapshot_together(node_pairs) for client, node_pairs in clients))
+        await asyncio.gather(
+            *(client.snapshot_together(node_pairs) for client, node_pairs in clients)
+        )
     finally:
         releases = [client.release(engine_ids) for client, engine_ids in holds]
         results = await asyncio.gather(*releases, return_exceptions=True)

@@ -14,7 +14,7 @@ from contextlib import suppress
 
 import msgspec
 
-from blockd.operations.copy_volume import COPY, PIECE_BYTES, WriterChanged, last_writer
+from blockd.operations.copy_volume import COPY_BYTES, COPY_OWNER, WriterChanged, last_writer
 from core.errors import Refused, failure_reason
 from core.runtime import command
 from volume.contract import BLOCK_BYTES, Volumes
@@ -56,8 +56,8 @@ async def format_volume(
         if result.status:
             reason = failure_reason(result.status, result.errors)
             raise Refused("NotFormatted", f"{arguments[0]} failed: {reason}")
-        writer = await last_writer(volumes, volume_id, "", COPY)
-        target = await volumes.attach(volume_id, COPY, writer)
+        writer = await last_writer(volumes, volume_id, "", COPY_OWNER)
+        target = await volumes.attach(volume_id, COPY_OWNER, writer)
         try:
             for offset, data in _nonzero_runs(scratch.fileno()):
                 await target.write(offset, data)
@@ -76,7 +76,7 @@ def _nonzero_runs(descriptor: int) -> Iterator[tuple[int, bytes]]:
             if error.errno == errno.ENXIO:  # No data follows.
                 return
             raise
-        length = min(PIECE_BYTES, os.lseek(descriptor, offset, os.SEEK_HOLE) - offset)
+        length = min(COPY_BYTES, os.lseek(descriptor, offset, os.SEEK_HOLE) - offset)
         data = os.pread(descriptor, length, offset)
         if used := len(data.rstrip(b"\0")):
             yield offset, data[: -(-used // BLOCK_BYTES) * BLOCK_BYTES]

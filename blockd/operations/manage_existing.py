@@ -21,16 +21,16 @@ from core.api.context import RequestContext
 from core.api.fault import Fault, bad_request
 from core.errors import NotFound
 from core.sql import rows
-from core.sql.database import Connection, changed, happened
+from core.sql.database import Connection, changed, record_event
 from core.sql.rows import Row
 from volume.contract import SnapshotInfo, VolumeInfo
 
 TABLE = unmanaged.unmanaged
-INTERNAL = ("copy-", "upload-", "backup-", "restore-")
+INTERNAL_PIN_PREFIXES = ("copy-", "upload-", "backup-", "restore-")
 NAME_KEYS = ("source-name", "source-id")
 
 
-def reference_of(reference: dict[str, Any], kind: str) -> str:
+def parse_reference(reference: dict[str, Any], kind: str) -> str:
     """Return the ID in a `ref` object, which may use Cinder's `volume-ID` form.
 
     Raises:
@@ -76,7 +76,7 @@ async def unmanage_volume(db: Connection, row: Row) -> None:
     )
     await rows.delete(db, volumes.TABLE, volumes.TABLE.c.id == row["id"])
     changed(db, "volume", row["id"])
-    happened(db, "volume", "delete", row)
+    record_event(db, "volume", "delete", row)
 
 
 async def manage_volume(
@@ -89,7 +89,7 @@ async def manage_volume(
             be exceeded.
     """
     check_host(service, body["host"])
-    name = reference_of(body["ref"], "volume")
+    name = parse_reference(body["ref"], "volume")
     matches_reference = (TABLE.c.engine_id == name) | (TABLE.c.volume_id == name)
     unmanaged_row = await rows.fetch_one(db, sa.select(TABLE).where(matches_reference))
     if unmanaged_row is None:
@@ -112,7 +112,7 @@ async def manage_volume(
     )
     await rows.insert(db, volumes.TABLE, row)
     changed(db, "volume", row["id"])
-    happened(db, "volume", "create", row)
+    record_event(db, "volume", "create", row)
     await rows.delete(db, TABLE, TABLE.c.engine_id == unmanaged_row["engine_id"])
     return row
 
@@ -146,11 +146,11 @@ async def manage_snapshot(
         Fault: 400 for an invalid status or reference, 404 for an unknown volume or pin, 413 if a
             quota would be exceeded.
     """
-    context.absence_is_open = True
+    context.not_found_is_public = True
     volume = await volumes.get(db, body["volume_id"])
     volumes.check_status(volume, *USABLE)
-    name = reference_of(body["ref"], "snapshot")
-    candidates = await free_pins(db, volume, info)
+    name = parse_reference(body["ref"], "snapshot")
+    candidates = await unmanaged_pins(db, volume, info)
     pin = next((candidate for candidate in candidates if candidate.id == name), None)
     if pin is None:
         raise Fault(404, f"There is no snapshot {name[:80]} that could be managed.")
@@ -180,11 +180,11 @@ async def manage_snapshot(
     }
     await rows.insert(db, snapshots.TABLE, row)
     changed(db, "snapshot", row["id"])
-    happened(db, "snapshot", "create", row)
+    record_event(db, "snapshot", "create", row)
     return row
 
 
-async def in_library(service: Service, volume_id: str) -> VolumeInfo | None:
+async def describe_volume(service: Service, volume_id: str) -> VolumeInfo | None:
     """Return the volume library's description of a volume, or None if it is missing."""
     async with service.database.read() as db:
         row = await rows.by_id(db, volumes.TABLE, volume_id)
@@ -193,7 +193,9 @@ async def in_library(service: Service, volume_id: str) -> VolumeInfo | None:
     return None
 
 
-async def free_pins(db: Connection, volume: Row, info: VolumeInfo | None) -> list[SnapshotInfo]:
+async def unmanaged_pins(
+    db: Connection, volume: Row, info: VolumeInfo | None
+) -> list[SnapshotInfo]:
     """Return the pins of a volume that are neither internal nor used by a snapshot."""
     if info is None or info.id != volume["engine_id"]:
         return []
@@ -201,7 +203,7 @@ async def free_pins(db: Connection, volume: Row, info: VolumeInfo | None) -> lis
     return [
         pin
         for pin in info.snapshots
-        if pin.id not in managed_pins and not pin.id.startswith(INTERNAL)
+        if pin.id not in managed_pins and not pin.id.startswith(INTERNAL_PIN_PREFIXES)
     ]
 
 
@@ -220,7 +222,7 @@ async def manageable_snapshots(db: Connection, service: Service) -> list[dict[st
         for volume in await rows.fetch_all(
             db, sa.select(volumes.TABLE).order_by(volumes.TABLE.c.id)
         )
-        for pin in await free_pins(db, volume, await in_library(service, volume["id"]))
+        for pin in await unmanaged_pins(db, volume, await describe_volume(service, volume["id"]))
     ]
     managed = [
         {

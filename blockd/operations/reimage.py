@@ -82,8 +82,8 @@ async def cancel(db: Connection, service: Service, context: RequestContext, engi
         if job["parameters"]["engine_id"] == engine_id:
             await job_queue.JOBS.end(db, job["id"])
             unmarked = job["parameters"].get("unmarked")
-            event = VolumeEvent.UNCHANGED if unmarked else VolumeEvent.NOT_REIMAGED
-            await volumes.move(db, service, job["subject_id"], event)
+            event = VolumeEvent.FAILED_UNCHANGED if unmarked else VolumeEvent.NOT_REIMAGED
+            await volumes.transition(db, service, job["subject_id"], event)
             # A running worker keeps writing the new contents until it detects its lost lease.
             delay_s = 0 if job["owner"] is None else LEASE_US // SECOND_US
             await job_queue.add(db, service, context, "volume.tidy", engine_id, delay_s=delay_s)

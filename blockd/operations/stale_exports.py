@@ -21,7 +21,7 @@ from core.errors import RingstackError
 
 log = logging.getLogger("ringstack.block")
 
-EVERY_S = 20.0
+INTERVAL_S = 20.0
 
 
 async def _find_stale(service: Service, node: str) -> set[str]:
@@ -42,7 +42,9 @@ async def _find_stale(service: Service, node: str) -> set[str]:
         )
 
 
-async def close_stale(service: Service, previously_stale: Mapping[str, set[str]]) -> dict[str, set[str]]:
+async def close_stale(
+    service: Service, previously_stale: Mapping[str, set[str]]
+) -> dict[str, set[str]]:
     """Return the stale exports of each node, and close those that were already stale.
 
     An export must be stale in two consecutive passes, because a client may be reconnecting.
@@ -60,8 +62,8 @@ async def close_stale(service: Service, previously_stale: Mapping[str, set[str]]
 
 
 async def run_forever(service: Service) -> None:
-    """Close stale exports every `EVERY_S` seconds."""
+    """Close stale exports every `INTERVAL_S` seconds."""
     stale: dict[str, set[str]] = {}
     while True:
-        await asyncio.sleep(EVERY_S)
+        await asyncio.sleep(INTERVAL_S)
         stale = await close_stale(service, stale)

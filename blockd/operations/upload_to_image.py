@@ -25,13 +25,15 @@ from core.sql.rows import Row
 DISK_FORMATS = ("raw", "vmdk", "vdi", "qcow2", "vhd", "vhdx", "ploop", "iso", "ami", "ari", "aki")
 CONTAINER_FORMATS = ("ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed")
 # Image metadata keys that only record the volume's source image.
-HIDDEN = frozenset({"image_id", "image_name"})
+SOURCE_IMAGE_KEYS = frozenset({"image_id", "image_name"})
 
 
-def attributes_of(call: ApiRequest, row: Row, body: dict[str, Any]) -> dict[str, Any]:
+def image_attributes(call: ApiRequest, row: Row, body: dict[str, Any]) -> dict[str, Any]:
     """Return the attributes of the new image."""
     properties = {
-        name: value for name, value in (row["image_metadata"] or {}).items() if name not in HIDDEN
+        name: value
+        for name, value in (row["image_metadata"] or {}).items()
+        if name not in SOURCE_IMAGE_KEYS
     }
     attributes: dict[str, Any] = {
         "name": body["image_name"],
@@ -66,7 +68,7 @@ async def begin(
     volumes.check_status(row, *(USABLE if as_bool(body.get("force", False)) else ("available",)))
     if body.get("visibility") == "public":
         call.allow("volume_extension:volume_actions:upload_public", of=policy_target(row))
-    attributes = attributes_of(call, row, body)
+    attributes = image_attributes(call, row, body)
     try:
         image = await service.images.create(db, call, attributes, row["size"])
     except Refused as error:
@@ -88,7 +90,9 @@ async def _format_upload(
         "status": "uploading",
         "display_description": row["description"],
         "size": row["size"],
-        "volume_type": None if type_row is None else {"id": type_row["id"], "name": type_row["name"]},
+        "volume_type": None
+        if type_row is None
+        else {"id": type_row["id"], "name": type_row["name"]},
         "image_id": image_id,
         "container_format": attributes["container_format"],
         "disk_format": attributes["disk_format"],

@@ -106,7 +106,9 @@ async def check_twice(
         if differences and (mend or remove):
             to_repair = [difference for difference in differences if difference.asked or mend]
             with _status("mending", quiet=quiet):
-                repair_result = await call_check_api(RepairResult, RepairRequest(tuple(to_repair), remove))
+                repair_result = await call_check_api(
+                    RepairResult, RepairRequest(tuple(to_repair), remove)
+                )
         return second, differences, repair_result
     finally:
         api.close()

@@ -20,7 +20,7 @@ from computed.agent.domain_xml import OVMF
 from networkd.agent import prerequisites
 
 COMPUTE = "compute"
-INSTALLED = Path("/usr/local/bin/ringstack")  # Created by `make install`.
+INSTALLED_COMMAND = Path("/usr/local/bin/ringstack")  # Created by `make install`.
 PACKAGES = {  # Debian package of each program.
     "qemu-system-x86_64": "qemu-system-x86",
     "libvirtd": "libvirt-daemon",
@@ -52,13 +52,13 @@ NOVNC = Path("/usr/local/share/ringstack/novnc")
 ACCOUNT = "libvirt-qemu"  # libvirt looks up this account even when it does not use it.
 
 
-def packages() -> list[str]:
+def missing_packages() -> list[str]:
     """Return the required Debian packages that are missing."""
     programs = {PACKAGES[name] for name in PACKAGES if shutil.which(name) is None}
     return sorted(programs | {FILES[path] for path in FILES if not path.exists()})
 
 
-def tool_packages() -> list[str]:
+def missing_tool_packages() -> list[str]:
     """Return the missing Debian packages of tools that are optional for guests."""
     programs = {TOOLS[name] for name in TOOLS if shutil.which(name) is None}
     return sorted(programs | {TOOL_FILES[path] for path in TOOL_FILES if not path.exists()})
@@ -76,16 +76,16 @@ def has_novnc() -> bool:
 
 def is_complete() -> bool:
     """Return True if all required packages, the account and noVNC are present."""
-    return not packages() and has_account() and has_novnc()
+    return not missing_packages() and has_account() and has_novnc()
 
 
-def as_root() -> str:
+def sudo_command() -> str:
     """Return the command that runs `ringstack` with `sudo`.
 
     It uses the full path unless `make install` has put `ringstack` on sudo's PATH.
     """
     program = Path(sys.prefix) / "bin" / "ringstack"
-    installed = INSTALLED.resolve() == program.resolve()
+    installed = INSTALLED_COMMAND.resolve() == program.resolve()
     return f"sudo {'ringstack' if installed else shlex.quote(str(program))}"
 
 
@@ -95,7 +95,9 @@ def missing_reason(data: Path | None = None) -> str:
     If `data` is given, the length of that data directory's path is also checked.
     """
     if os.geteuid() != 0:
-        return f"networks and servers require root: run `ringstack down`, then `{as_root()} up`"
+        return (
+            f"networks and servers require root: run `ringstack down`, then `{sudo_command()} up`"
+        )
     if data is not None and len(os.fsencode(data)) > DATA_BYTES_MAX:
         return (
             f"the --data path is longer than {DATA_BYTES_MAX} bytes, which is too long for "
@@ -112,10 +114,10 @@ def install() -> None:
     Raises:
         subprocess.CalledProcessError: A command failed. The error holds its output.
     """
-    from cli.guest.image import missing as missing_for_image
+    from cli.guest.image import missing_packages as missing_for_image
 
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-    package_names = sorted({*packages(), *tool_packages(), *missing_for_image()})
+    package_names = sorted({*missing_packages(), *missing_tool_packages(), *missing_for_image()})
     if package_names:
         for command in (
             ["apt-get", "update", "-qq"],
@@ -154,9 +156,11 @@ def main() -> None:
     """Install the prerequisites or print why not. The rest of the cloud works without them."""
     find_system_tools()
     if os.geteuid() != 0:
-        setup_hint = "" if is_complete() and not tool_packages() else "`sudo make setup`, and "
+        setup_hint = (
+            "" if is_complete() and not missing_tool_packages() else "`sudo make setup`, and "
+        )
         sys.stdout.write(
-            f"servers and networks need {setup_hint}`sudo make up` or `{as_root()} up`\n"
+            f"servers and networks need {setup_hint}`sudo make up` or `{sudo_command()} up`\n"
         )
         return
     if shutil.which("apt-get") is None:
@@ -164,7 +168,7 @@ def main() -> None:
             "servers are unavailable on this machine: package installation supports only Debian\n"
         )
         return
-    if not is_complete() or tool_packages():
+    if not is_complete() or missing_tool_packages():
         sys.stdout.write(
             "installing packages for servers and volumes (QEMU, libvirt, dnsmasq, NBD)\n"
         )

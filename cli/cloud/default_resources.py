@@ -18,7 +18,7 @@ from pathlib import Path
 from rich.console import Console
 
 from apid.operate.processes import processes
-from cli.api_client import Body, OpenStack, until
+from cli.api_client import Body, OpenStack, poll_until
 from cli.cloud.compute_prerequisites import COMPUTE
 from cli.guest import image as guest_image
 from cli.services.image import ImageClient as Images
@@ -32,14 +32,14 @@ FLAVORS = (  # Name, vCPUs, memory in MB and disk in GB.
 )
 IMAGE = "guest"
 PUBLIC, PRIVATE, ROUTER = "public", "private", "router"
-PHYSICAL = "public"
+PHYSICAL_NETWORK = "public"
 PRIVATE_CIDR = "10.10.0.0/24"
 # The default subnet pool, used for automatically allocated networks.
 POOL, POOL_CIDR = "default", "10.128.0.0/12"
-SUBNETS_OF = ipaddress.IPv4Network("172.24.0.0/16")
-FIRST = 4
+PUBLIC_CIDR_POOL = ipaddress.IPv4Network("172.24.0.0/16")
+FIRST_SUBNET_INDEX = 4
 SSH_PORT = 22
-HOST_S = 20.0
+HOST_TIMEOUT_S = 20.0
 
 
 async def seed(installation: Installation) -> list[str]:
@@ -51,10 +51,12 @@ async def seed(installation: Installation) -> list[str]:
     cloud = OpenStack(installation)
     await cloud.log_in()
     return [
-        *await networks(cloud, used_networks()),
-        *await security(cloud),
-        *await image(installation, cloud),
-        *await flavors(cloud),  # Flavors must come last, because `is_seeded` checks for them.
+        *await ensure_networks(cloud, used_networks()),
+        *await ensure_security_rules(cloud),
+        *await ensure_image(installation, cloud),
+        *await ensure_flavors(
+            cloud
+        ),  # Flavors must come last, because `is_seeded` checks for them.
     ]
 
 
@@ -65,7 +67,7 @@ async def is_seeded(installation: Installation) -> bool:
     return bool((await cloud.call("GET", "/compute/v2.1/flavors"))["flavors"])
 
 
-async def flavors(cloud: OpenStack) -> list[str]:
+async def ensure_flavors(cloud: OpenStack) -> list[str]:
     """Create the missing default flavors."""
     existing_names = {
         row["name"] for row in (await cloud.call("GET", "/compute/v2.1/flavors"))["flavors"]
@@ -79,7 +81,7 @@ async def flavors(cloud: OpenStack) -> list[str]:
     return [f"flavors {', '.join(created)}"] if created else []
 
 
-async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[str]:
+async def ensure_networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[str]:
     """Create the public and private networks, their router and the subnet pool.
 
     The public network is reachable from this machine.
@@ -92,7 +94,7 @@ async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[
         "router:external": True,
         "is_default": True,
         "provider:network_type": "flat",
-        "provider:physical_network": PHYSICAL,
+        "provider:physical_network": PHYSICAL_NETWORK,
     }
     public = (await cloud.call("POST", f"{base}/networks", {"network": public_body}))["network"]
     cidr = free_network(used)
@@ -106,9 +108,9 @@ async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[
         "allocation_pools": [{"start": str(cidr[10]), "end": str(cidr[250])}],
     }
     await cloud.call("POST", f"{base}/subnets", {"subnet": subnet})
-    private_network = (await cloud.call("POST", f"{base}/networks", {"network": {"name": PRIVATE}}))[
-        "network"
-    ]
+    private_network = (
+        await cloud.call("POST", f"{base}/networks", {"network": {"name": PRIVATE}})
+    )["network"]
     subnet = {
         "name": f"{PRIVATE}-subnet",
         "network_id": private_network["id"],
@@ -132,7 +134,7 @@ async def networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[
     return [f"networks {PUBLIC} ({cidr}) and {PRIVATE} ({PRIVATE_CIDR})"]
 
 
-async def security(cloud: OpenStack) -> list[str]:
+async def ensure_security_rules(cloud: OpenStack) -> list[str]:
     """Allow ping and SSH in the project's default security group."""
     base = "/network/v2.0"
     path = f"{base}/security-groups?project_id={cloud.project_id}"
@@ -161,12 +163,12 @@ async def security(cloud: OpenStack) -> list[str]:
     return ["security group rules for ping and SSH"] if created else []
 
 
-async def image(installation: Installation, cloud: OpenStack) -> list[str]:
+async def ensure_image(installation: Installation, cloud: OpenStack) -> list[str]:
     """Build a small guest image on this machine and upload it, unless it exists."""
     if await cloud.find_by_name("/image/v2/images", "images", IMAGE) is not None:
         return []
     guest_image.install_tools()
-    path = await asyncio.to_thread(guest_image.image)
+    path = await asyncio.to_thread(guest_image.ensure_image)
     attributes = {
         "name": IMAGE,
         "disk_format": "raw",
@@ -196,10 +198,10 @@ def free_network(used: list[ipaddress.IPv4Network]) -> ipaddress.IPv4Network:
     Raises:
         Unavailable: Every candidate network is in use.
     """
-    for network in list(SUBNETS_OF.subnets(new_prefix=24))[FIRST:]:
+    for network in list(PUBLIC_CIDR_POOL.subnets(new_prefix=24))[FIRST_SUBNET_INDEX:]:
         if not any(network.overlaps(used_network) for used_network in used):
             return network
-    raise Unavailable("NoNetwork", f"all of {SUBNETS_OF} is in use on this machine")
+    raise Unavailable("NoNetwork", f"all of {PUBLIC_CIDR_POOL} is in use on this machine")
 
 
 def wait_for_host(installation: Installation) -> None:
@@ -215,7 +217,7 @@ def wait_for_host(installation: Installation) -> None:
             agents = [row for row in processes(installation) if row["name"] == COMPUTE]
             return is_listed if all(agent["ready"] for agent in agents) else None
 
-        await until(is_up, "compute host startup", HOST_S)
+        await poll_until(is_up, "compute host startup", HOST_TIMEOUT_S)
 
     asyncio.run(wait())
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, is_serving, of_cloud
+from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
 from apid.operate.processes import processes
 from cli.cloud import compute_prerequisites
 from cli.options import data_option
@@ -34,14 +34,14 @@ FREE_BYTES_MIN = 1 << 30
 @data_option
 def doctor(data: Path) -> None:
     """Check this machine and the running cloud."""
-    findings = [*machine(data), *cloud(Installation(data))]
+    findings = [*check_machine(data), *check_installation(Installation(data))]
     for finding in findings:
         mark = "note" if finding.note else "ok  " if finding.good else "BAD "
         click.echo(f"{mark} {finding.name}: {finding.text}")
     sys.exit(not all(finding.good for finding in findings))
 
 
-def machine(data: Path) -> Iterator[Finding]:
+def check_machine(data: Path) -> Iterator[Finding]:
     """Check the Python version, libraries, open file limit and free disk space."""
     version = ".".join(map(str, sys.version_info[:3]))
     yield Finding("Python", sys.version_info >= (3, 11), version)
@@ -59,7 +59,7 @@ def machine(data: Path) -> Iterator[Finding]:
     yield Finding("disk", free >= FREE_BYTES_MIN, f"{free / 1e9:.1f} GB free at {existing}")
 
 
-def cloud(installation: Installation) -> Iterator[Finding]:
+def check_installation(installation: Installation) -> Iterator[Finding]:
     """Check that the cloud is running and healthy."""
     if not installation.exists:
         yield Finding("cloud", True, "not created yet; run `ringstack up`")
@@ -69,7 +69,9 @@ def cloud(installation: Installation) -> Iterator[Finding]:
         yield Finding("cloud", False, "not running; `ringstack up` starts it")
         return
     env = RealEnv()
-    yield from asyncio.run(of_cloud(env, installation, rows, lambda: agents_of(env, installation)))
+    yield from asyncio.run(
+        check_cloud(env, installation, rows, lambda: fetch_network_agents(env, installation))
+    )
     has_guests = (
         compute_prerequisites.COMPUTE not in installation.config().without
         and not prerequisites.missing()
@@ -78,7 +80,7 @@ def cloud(installation: Installation) -> Iterator[Finding]:
         yield from check_egress(installation)
 
 
-async def agents_of(env: Env, installation: Installation) -> list[dict[str, Any]]:
+async def fetch_network_agents(env: Env, installation: Installation) -> list[dict[str, Any]]:
     """Return the network agents and their reports, or raise Unavailable."""
     keyring = Keyring(installation.keys)
     keyring.load()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from apid.operate.processes import helpers_of
+from apid.operate.processes import helper_processes
 from cli.cloud import compute_prerequisites
 from cli.options import data_option
 from core.errors import Unavailable
@@ -19,7 +19,7 @@ from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
 
 STOP_TIMEOUT_S = 150.0
-PROGRESS_S = 3.0
+PROGRESS_NOTICE_S = 3.0
 
 
 @click.command()
@@ -43,7 +43,7 @@ def has_leftovers(installation: Installation) -> bool:
     """
     if not installation.exists or installation.supervisor_pid() is not None:
         return False
-    return bool(helpers_of(installation) or list_namespaces(host_namespace(installation)))
+    return bool(helper_processes(installation) or list_namespaces(host_namespace(installation)))
 
 
 def clean_up_leftovers(installation: Installation) -> None:
@@ -79,7 +79,7 @@ def stop(installation: Installation, pid: int) -> None:
     # Wait for the process to exit, so that the disk can be unmounted.
     while installation.process_runs(pid, "cli.supervisor"):
         elapsed_s = time.monotonic() - started
-        if elapsed_s > PROGRESS_S and not notice_done:
+        if elapsed_s > PROGRESS_NOTICE_S and not notice_done:
             click.echo("still stopping; servers have a minute to shut down")
             notice_done = True
         if elapsed_s > STOP_TIMEOUT_S:

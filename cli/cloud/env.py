@@ -10,9 +10,9 @@ import click
 
 from cli.cloud.public_address import uses_self_signed_certificate
 from cli.credentials import credentials_of
-from cli.locate_data_dir import VARIABLE
+from cli.locate_data_dir import DATA_DIR_VARIABLE
 from cli.options import credentials_option
-from core.installation import Installation, Secrets, identity_url, near_url, object_url
+from core.installation import Installation, Secrets, identity_url, local_url, object_url
 
 
 def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:
@@ -36,8 +36,8 @@ def local_variables(installation: Installation) -> dict[str, str]:
     Do not call this from a running event loop.
     """
     config, (secrets, token, problem) = installation.config(), credentials_of(installation)
-    identity = config.identity or f"{near_url(config, config.api_port)}/identity"
-    url = near_url(config, config.object_port)
+    identity = config.identity or f"{local_url(config, config.api_port)}/identity"
+    url = local_url(config, config.object_port)
     values = _variables(installation, secrets, url, identity)
     if problem and token:
         values |= {"OS_AUTH_TOKEN": token, "OS_STORAGE_URL": f"{url}/v1/{secrets.account}"}
@@ -69,7 +69,7 @@ def _variables(
         "ST_USER": secrets.user,
         "ST_KEY": secrets.key,
         "ST_AUTH_VERSION": "1.0",
-        VARIABLE: str(installation.data),
+        DATA_DIR_VARIABLE: str(installation.data),
     }
 
 

@@ -11,7 +11,7 @@ import secrets
 import socket
 from pathlib import Path
 
-from core.auth.random_secret import secret_word
+from core.auth.random_secret import random_secret
 from core.errors import Conflict, Refused
 from core.installation import CONFIG, IDENTITY, Config, Installation, Secrets
 from core.real import check_writable, make_directory
@@ -62,14 +62,14 @@ def device_paths(installation: Installation, device_args: tuple[str, ...]) -> li
     return paths
 
 
-def check_free(installation: Installation, paths: list[Path]) -> None:
+def check_devices_unused(installation: Installation, paths: list[Path]) -> None:
     """Raise Refused unless each new device directory is empty and dedicated.
 
     The daemons would reject any other directory. A directory that already has a device identity
     passes, because the daemons report its owner.
     """
     for path in paths:
-        if not (path / IDENTITY).exists() and not installation.takes_device(path):
+        if not (path / IDENTITY).exists() and not installation.accepts_device(path):
             text = (
                 "is not empty, or is the cloud's data directory: each device needs a "
                 "dedicated directory"
@@ -149,7 +149,7 @@ def install(
         )
     check_never_ran(installation)
     paths = device_paths(installation, devices)
-    check_free(installation, paths)
+    check_devices_unused(installation, paths)
     make_directory(installation.data)
     installation.data.chmod(0o700)
     for directory in (installation.run, installation.logs, installation.ring):
@@ -184,7 +184,7 @@ def install(
             node=config.node,
             zone=config.zone,
             region=config.ring_region,
-            listen=installation.listens(config),
+            listen=installation.objectd_base_address(config),
             objectd_count=objectd_count,
         )
         draft = Draft(settings, policies_for(len(paths)), ring_devices)
@@ -199,7 +199,7 @@ def install(
 
 def new_password(size: int = 24) -> str:
     """Generate a password from `size` random bytes."""
-    return secret_word(secrets.token_bytes, size)
+    return random_secret(secrets.token_bytes, size)
 
 
 def new_secrets() -> Secrets:

@@ -22,9 +22,9 @@ from core.installation import Installation
 from networkd.agent import settings
 
 AGENT = "network"
-PAGE = "docs/guides/networks.md"
+GUIDE_PATH = "docs/guides/networks.md"
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
-TRANSLATES = re.compile(r"\b(masquerade|snat)\b")
+NAT_RULE = re.compile(r"\b(masquerade|snat)\b")
 
 
 @click.group()
@@ -36,7 +36,7 @@ def nat() -> None:
 @data_option
 def on(data: Path) -> None:
     """Enable outbound NAT: IP forwarding, address translation and external DNS."""
-    switch(Installation(data), wanted=True)
+    set_nat(Installation(data), wanted=True)
     click.echo(
         "NAT enabled: guests behind a router with an external gateway get outbound access "
         "within a few seconds"
@@ -47,11 +47,11 @@ def on(data: Path) -> None:
 @data_option
 def off(data: Path) -> None:
     """Disable outbound NAT. IP forwarding stays enabled, because other software may need it."""
-    switch(Installation(data), wanted=False)
+    set_nat(Installation(data), wanted=False)
     click.echo("NAT disabled: guests can reach only this machine")
 
 
-def switch(installation: Installation, *, wanted: bool) -> None:
+def set_nat(installation: Installation, *, wanted: bool) -> None:
     """Save the NAT setting and restart the network agent so that it takes effect."""
     installation.config()  # Raises if there is no cloud in the data directory.
     current_settings = settings.load(installation.data)
@@ -82,7 +82,7 @@ async def egress_problem(installation: Installation, command: str) -> str:
     external_networks = await cloud.call("GET", "/network/v2.0/networks?router:external=true")
     subnets = await cloud.call("GET", "/network/v2.0/subnets")
     agents = await cloud.call("GET", "/network/v2.0/agents")
-    return advice(
+    return egress_advice(
         external_networks["networks"],
         [subnet["cidr"] for subnet in subnets["subnets"] if subnet["router:external"]],
         {
@@ -109,7 +109,7 @@ def read_host_ruleset() -> str:
         return ""
 
 
-def advice(
+def egress_advice(
     external_networks: Sequence[Body],
     cidrs: Sequence[str],
     mapped_physnets: Collection[str],
@@ -127,13 +127,15 @@ def advice(
         command: The command line for `nat on`.
     """
     if not external_networks:
-        return f"guests have no outbound access: there is no external network (see {PAGE})"
-    if any(network["provider:physical_network"] in mapped_physnets for network in external_networks):
+        return f"guests have no outbound access: there is no external network (see {GUIDE_PATH})"
+    if any(
+        network["provider:physical_network"] in mapped_physnets for network in external_networks
+    ):
         return ""
-    for line in filter(TRANSLATES.search, rules.splitlines()):
+    for line in filter(NAT_RULE.search, rules.splitlines()):
         if "saddr" not in line or any(cidr in line for cidr in cidrs):
             return ""  # The operator has configured NAT manually.
     return (
         f"guests can reach only this machine; run `{command}` to enable outbound access (see "
-        f"{PAGE})"
+        f"{GUIDE_PATH})"
     )

@@ -10,7 +10,7 @@ import msgspec
 
 from cli.api_client import OpenStack
 from cli.cloud.init_data_dir import new_password
-from cli.credentials import RIGHT, state_of_password
+from cli.credentials import VALID, check_password
 from cli.options import data_option
 from core.errors import Conflict
 from core.installation import Installation
@@ -53,7 +53,7 @@ async def set_password(installation: Installation, chosen_password: str) -> str:
     cloud = OpenStack(installation)
     await cloud.log_in()
     admin = cloud.administrator
-    if await state_of_password(cloud, chosen_password) != RIGHT:
+    if await check_password(cloud, chosen_password) != VALID:
         # The user chose this password, so no change is required at first use.
         options = {"ignore_change_password_upon_first_use": True}
         body = {"user": {"password": chosen_password, "enabled": True, "options": options}}

@@ -16,12 +16,12 @@ import click
 from core.errors import Refused
 from core.http.forwarded import TrustedProxies
 from core.http.server_certificate import ServerCertificate
-from core.installation import Config, Installation, doors_of, host_of
+from core.installation import Config, Installation, host_of, public_addresses
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 HOST = re.compile("[a-z0-9.:_-]+")
-USUAL_PORTS = {"http": 80, "https": 443}
+DEFAULT_PORTS = {"http": 80, "https": 443}
 OPTIONS = (
     click.option(
         "--tls/--no-tls", default=None, help="Serve HTTPS with a self-signed certificate."
@@ -86,7 +86,7 @@ def settings_of(
         files = certificate.absolute(), certificate_key.absolute()
         ServerCertificate(*files)
     elif tls is not None:
-        files = installation.own_certificate if tls else ("", "")
+        files = installation.generated_certificate if tls else ("", "")
     settings: dict[str, Any] = {}
     if files is not None:
         settings = {"certificate": str(files[0]), "certificate_key": str(files[1])}
@@ -114,14 +114,14 @@ def normalize_url(url: str) -> str:
     try:
         parts = urlsplit(url)
         host = (parts.hostname or "").encode("idna").decode()
-        is_valid = parts.scheme in USUAL_PORTS and HOST.fullmatch(host) and parts.port != 0
+        is_valid = parts.scheme in DEFAULT_PORTS and HOST.fullmatch(host) and parts.port != 0
     except ValueError:
         is_valid = None
     if not is_valid or parts.path not in {"", "/"} or parts.query or parts.fragment or "@" in url:
         raise Refused(
             "BadAddress", f"{url[:200]!r} is not an address like https://cloud.example.org:5000"
         )
-    port = "" if parts.port in {None, USUAL_PORTS[parts.scheme]} else f":{parts.port}"
+    port = "" if parts.port in {None, DEFAULT_PORTS[parts.scheme]} else f":{parts.port}"
     return f"{parts.scheme}://{f'[{host}]' if ':' in host else host}{port}"
 
 
@@ -136,21 +136,21 @@ def refresh_self_signed_certificate(installation: Installation) -> None:
     from cli.cloud import self_signed
 
     self_signed.ensure_certificate(
-        *installation.own_certificate, names_of(config), dt.datetime.now(dt.UTC)
+        *installation.generated_certificate, certificate_names(config), dt.datetime.now(dt.UTC)
     )
 
 
 def uses_self_signed_certificate(installation: Installation, config: Config) -> bool:
     """Return True if the cloud uses its self-signed certificate."""
-    return config.certificate == str(installation.own_certificate[0])
+    return config.certificate == str(installation.generated_certificate[0])
 
 
-def names_of(config: Config) -> list[str]:
+def certificate_names(config: Config) -> list[str]:
     """Return the host names and addresses that clients may use for this machine.
 
     The list includes wildcards for virtual-hosted buckets.
     """
-    public = [urlsplit(f"//{endpoint}").hostname or "" for endpoint in doors_of(config)]
+    public = [urlsplit(f"//{endpoint}").hostname or "" for endpoint in public_addresses(config)]
     domains = (*config.domains, public[0])
     buckets = [
         f"*.{domain}" for domain in domains if ":" not in domain and not domain[-1:].isdigit()

@@ -39,7 +39,7 @@ def ensure_certificate(
     private = ec.generate_private_key(ec.SECP256R1())
     public = private.public_key()
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0][:64])])
-    usage = dict.fromkeys(_USES, False) | {"digital_signature": True}
+    usage = dict.fromkeys(_KEY_USAGES, False) | {"digital_signature": True}
     signed = (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -61,7 +61,7 @@ def ensure_certificate(
     write_durably(certificate, signed.public_bytes(Encoding.PEM), mode=0o644)
 
 
-_USES = (
+_KEY_USAGES = (
     "digital_signature",
     "content_commitment",
     "key_encipherment",

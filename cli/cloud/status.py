@@ -21,14 +21,14 @@ MIB = 1024 * 1024
 RESPONSE_TIMEOUT_S = 1.0
 
 
-def problems(installation: Installation, rows: list[dict[str, Any]]) -> list[Finding]:
+def find_problems(installation: Installation, rows: list[dict[str, Any]]) -> list[Finding]:
     """Return findings for unresponsive daemons and failed devices."""
     from apid.operate import health_checks  # Imported here because it is slow to load.
 
     unresponsive = [row for row in rows if row.get("silent")]
     serving = {row["name"] for row in rows if row["ready"] and row not in unresponsive}
     devices = asyncio.run(
-        health_checks.devices(RealEnv(), installation, RESPONSE_TIMEOUT_S, only=serving)
+        health_checks.check_devices(RealEnv(), installation, RESPONSE_TIMEOUT_S, only=serving)
     )
     return [
         finding
@@ -64,5 +64,5 @@ def status(data: Path, *, as_json: bool) -> None:
         )
     total = sum(row["pss_bytes"] for row in rows)
     click.echo(f"{len(rows)} processes, {total / MIB:.0f} MiB")
-    for finding in problems(installation, rows):
+    for finding in find_problems(installation, rows):
         click.echo(f"{finding.name} {finding.text}")

@@ -14,13 +14,13 @@ from pathlib import Path
 
 import click
 
-from cli.cloud.compute_prerequisites import INSTALLED
-from cli.locate_data_dir import MACHINE_NOTE
+from cli.cloud.compute_prerequisites import INSTALLED_COMMAND
+from cli.locate_data_dir import SYSTEM_DATA_DIR_FILE
 from cli.options import data_option
 from core.errors import Conflict, Refused
 from core.real import write_durably
 
-COMMAND = INSTALLED.relative_to("/")
+COMMAND = INSTALLED_COMMAND.relative_to("/")
 UNIT = Path("etc/systemd/system/ringstack.service")
 
 
@@ -67,7 +67,11 @@ def install_all(root: Path, program: Path, data: Path) -> list[str]:
         Conflict: Another program already has the command's path.
         OSError: A file could not be written.
     """
-    link, data_dir_file, unit = root / COMMAND, root / MACHINE_NOTE.relative_to("/"), root / UNIT
+    link, data_dir_file, unit = (
+        root / COMMAND,
+        root / SYSTEM_DATA_DIR_FILE.relative_to("/"),
+        root / UNIT,
+    )
     if link.exists() and not link.is_symlink():
         raise Conflict("OtherCommand", f"{link} is another program: remove it first")
     for path in (link, data_dir_file, unit):

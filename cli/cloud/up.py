@@ -35,18 +35,25 @@ from cli.locate_data_dir import default_data
 from cli.options import data_option, without_option
 from core.auth import keyring
 from core.errors import Conflict, Refused, RingstackError, Unavailable
-from core.installation import RENAMING, Config, Installation, doors_of, identity_url, object_url
+from core.installation import (
+    RENAMING,
+    Config,
+    Installation,
+    identity_url,
+    object_url,
+    public_addresses,
+)
 from core.real import RealEnv, make_directory
-from core.reserved_space import LEFT_BYTES
-from core.rpc.mtls import AUTHORITY_KEY, ROSTER
+from core.reserved_space import LOW_SPACE_BYTES
+from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE
 from core.runtime.daemon_state import STOPPED, DaemonState
 from ring.store import RingStore, local_devices
 
 START_TIMEOUT_S = 90.0
-PATIENT_S = 15.0  # Seconds before `up` prints a notice that it is still starting.
-LEFTOVER_S = 30.0
-SETTLED_S = 180.0  # Allows for the minute that guests have to shut down.
-SETTLED = {  # Options that are fixed at creation, mapped to their settings.
+SLOW_START_NOTICE_S = 15.0  # Seconds before `up` prints a notice that it is still starting.
+LEFTOVER_TIMEOUT_S = 30.0
+START_STOP_TIMEOUT_S = 180.0  # Allows for the minute that guests have to shut down.
+IMMUTABLE_OPTIONS = {  # Options that are fixed at creation, mapped to their settings.
     "database": "database",
     "region": "region",
     "objectd_count": "objectd_count",
@@ -54,7 +61,7 @@ SETTLED = {  # Options that are fixed at creation, mapped to their settings.
 }
 # Settings for the address at which clients reach the cloud.
 ADDRESS_SETTINGS = ("listen", "object_port", "api_port")
-DATABASE = "postgresql+asyncpg://"
+DATABASE_URL_PREFIX = "postgresql+asyncpg://"
 
 
 @click.command()
@@ -103,16 +110,17 @@ def up(
     """Start a cloud on this machine, creating it on first use."""
     began = time.monotonic()
     installation = Installation(data)
-    if database and not database.startswith(DATABASE):
+    if database and not database.startswith(DATABASE_URL_PREFIX):
         raise Refused(
-            "BadDatabase", f"--database must have the form {DATABASE}USER:PASSWORD@HOST/NAME"
+            "BadDatabase",
+            f"--database must have the form {DATABASE_URL_PREFIX}USER:PASSWORD@HOST/NAME",
         )
     wait_until_settled(installation)
     if installation.supervisor_pid() is not None:
         if devices:
-            check_same_devices(installation, split(devices))
+            check_same_devices(installation, split_devices(devices))
         check_unchanged(installation, explicit_options(), public)
-        click.echo(panel(installation, "already running"))
+        click.echo(format_summary(installation, "already running"))
         return
     wait_for_leftovers(installation)
     if not installation.exists:
@@ -122,7 +130,7 @@ def up(
             check_cluster_listen(cluster_listen)
         install(
             installation,
-            devices=split(devices),
+            devices=split_devices(devices),
             listen=listen,
             object_port=object_port,
             api_port=api_port,
@@ -138,7 +146,7 @@ def up(
         )
     else:
         if devices:
-            check_same_devices(installation, split(devices))
+            check_same_devices(installation, split_devices(devices))
         cli_options = explicit_options()
         check_same_settings(installation.config(), cli_options)
         overrides = {
@@ -150,7 +158,9 @@ def up(
         overrides |= ({"node": name} if name else {}) | (
             {"zone": zone} if "zone" in cli_options else {}
         )
-        change(installation, {**overrides, **public}, cluster_listen, plain_links=plain_links)
+        apply_changed_options(
+            installation, {**overrides, **public}, cluster_listen, plain_links=plain_links
+        )
     save_address_settings(installation, public)
     refresh_self_signed_certificate(installation)
     config = installation.config()
@@ -165,20 +175,20 @@ def up(
 
 def check_storage_classes(installation: Installation) -> None:
     """Raise Refused if an S3 storage class maps to a policy that does not exist."""
-    from proxy.s3.storage_class import checked
+    from proxy.s3.storage_class import validate_mapping
 
     classes, epoch = installation.config().storage_classes, RingStore(installation.ring).current()
     if classes and epoch is not None:
-        checked(classes, epoch.policies)
+        validate_mapping(classes, epoch.policies)
 
 
 def wait_until_settled(installation: Installation) -> None:
     """Wait while another command is starting or stopping this cloud.
 
     Raises:
-        Conflict: The other command did not finish within `SETTLED_S` seconds.
+        Conflict: The other command did not finish within `START_STOP_TIMEOUT_S` seconds.
     """
-    deadline = time.monotonic() + SETTLED_S
+    deadline = time.monotonic() + START_STOP_TIMEOUT_S
     while not installation.settled():
         if time.monotonic() > deadline:
             pid = installation.supervisor_pid()
@@ -195,7 +205,7 @@ def wait_for_leftovers(installation: Installation) -> None:
         states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
     except (FileNotFoundError, msgspec.MsgspecError):
         return
-    deadline = time.monotonic() + LEFTOVER_S
+    deadline = time.monotonic() + LEFTOVER_TIMEOUT_S
     for state in states:
         while installation.process_runs(state.pid, state.module):
             if time.monotonic() > deadline:
@@ -205,7 +215,7 @@ def wait_for_leftovers(installation: Installation) -> None:
             time.sleep(0.05)
 
 
-def change(
+def apply_changed_options(
     installation: Installation,
     overrides: Mapping[str, Any],
     cluster_listen: str | None,
@@ -278,7 +288,7 @@ def with_address_settings(installation: Installation, overrides: Mapping[str, An
             "NotAlone",
             "the cluster address cannot change, because other nodes use it to reach this node",
         )
-    former = sorted({*config.former, *doors_of(config)})
+    former = sorted({*config.former, *public_addresses(config)})
     return msgspec.structs.replace(new_config, former=tuple(former))
 
 
@@ -310,20 +320,22 @@ def check_unchanged(
 def print_ready(installation: Installation, began: float) -> None:
     """Print the cloud's addresses once it is ready, with the time since `began`."""
     if blocked := [row for row in processes(installation) if row.get("waiting_for")]:
-        click.echo(panel(installation, "partly running: storage has started, the APIs have not"))
+        click.echo(
+            format_summary(installation, "partly running: storage has started, the APIs have not")
+        )
         for row in blocked:
             click.echo(f"  warning      {row['name']} is waiting for {row['waiting_for']}")
         click.echo("               The APIs return 503, and start when the database responds.")
-        warn_of_devices(installation)
+        warn_about_devices(installation)
         return
     notices = prepare_compute(installation)
-    click.echo(panel(installation, f"ready in {time.monotonic() - began:.1f} s"))
-    warn_of_devices(installation)
+    click.echo(format_summary(installation, f"ready in {time.monotonic() - began:.1f} s"))
+    warn_about_devices(installation)
     for name, text in notices.items():
         click.echo(f"  {name:<12} {text}")
 
 
-def warn_of_devices(installation: Installation) -> None:
+def warn_about_devices(installation: Installation) -> None:
     """Print warnings about devices that are not being served."""
     states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
     unavailable = sum(state.refused for state in states)
@@ -371,14 +383,14 @@ def prepare_compute(installation: Installation) -> dict[str, str]:
     return notices
 
 
-def split(devices: tuple[str, ...]) -> tuple[str, ...]:
+def split_devices(devices: tuple[str, ...]) -> tuple[str, ...]:
     """Flatten `--devices a,b --devices c` into one tuple."""
     return tuple(part for value in devices for part in value.split(",") if part)
 
 
-CONNECTIONS = Path("/proc/sys/net/ipv4/ip_local_port_range")
+EPHEMERAL_PORT_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 PORTS_MIN, PORTS_MAX = 10_000, 32_768
-_given_ports: set[int] = set()
+_allocated_ports: set[int] = set()
 
 
 def free_port(listen: str) -> int:
@@ -387,7 +399,11 @@ def free_port(listen: str) -> int:
     The port is below the kernel's ephemeral range, so that no outgoing connection takes it while
     the cloud is down.
     """
-    end = int(CONNECTIONS.read_text().split()[0]) if CONNECTIONS.exists() else PORTS_MAX
+    end = (
+        int(EPHEMERAL_PORT_RANGE.read_text().split()[0])
+        if EPHEMERAL_PORT_RANGE.exists()
+        else PORTS_MAX
+    )
     count = (end if end > 2 * PORTS_MIN else PORTS_MAX) - PORTS_MIN
     while True:
         port = PORTS_MIN + int.from_bytes(RealEnv().random_bytes(4), "big") % count
@@ -397,8 +413,8 @@ def free_port(listen: str) -> int:
             if error.errno != errno.EADDRINUSE:
                 raise
             continue
-        if port not in _given_ports:
-            _given_ports.add(port)
+        if port not in _allocated_ports:
+            _allocated_ports.add(port)
             return port
 
 
@@ -422,12 +438,16 @@ def explicit_options() -> dict[str, object]:
     context = click.get_current_context()
     from_command_line = click.core.ParameterSource.COMMANDLINE
     parameters = context.params.items()
-    return {name: value for name, value in parameters if context.get_parameter_source(name) is from_command_line}
+    return {
+        name: value
+        for name, value in parameters
+        if context.get_parameter_source(name) is from_command_line
+    }
 
 
 def check_same_settings(config: Config, cli_options: Mapping[str, object]) -> None:
     """Raise Conflict if an option differs from a setting that is fixed at creation."""
-    for option, setting in SETTLED.items():
+    for option, setting in IMMUTABLE_OPTIONS.items():
         requested, current = cli_options.get(option), getattr(config, setting)
         if (
             option not in cli_options
@@ -484,7 +504,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     # The keys must exist before any daemon reads them.
     keyring.create(installation.keys, RealEnv())
     is_member, is_primary = (
-        (installation.identity / name).exists() for name in (ROSTER, AUTHORITY_KEY)
+        (installation.identity / name).exists() for name in (MEMBERSHIP_FILE, AUTHORITY_KEY)
     )
     if is_primary or not is_member:  # Other nodes receive the object keys when they join.
         keyring.create(installation.object_keys, RealEnv())
@@ -506,7 +526,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
         )
     os.close(writer)
     with os.fdopen(reader, "rb") as pipe:
-        if not select.select([pipe], [], [], PATIENT_S)[0]:
+        if not select.select([pipe], [], [], SLOW_START_NOTICE_S)[0]:
             doctor_command = command_line_for(installation)("doctor")
             click.echo(
                 f"Still starting; run `{doctor_command}` to see which daemons are not ready.",
@@ -518,7 +538,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
         if ready_message == STOPPED or process.returncode == -signal.SIGTERM:
             raise Unavailable("StartStopped", "the cloud received a stop request during startup")
         # On a full disk, the logs cannot show the cause.
-        if shutil.disk_usage(installation.data).free < LEFT_BYTES:
+        if shutil.disk_usage(installation.data).free < LOW_SPACE_BYTES:
             text = (
                 f"the disk of {installation.data} is full: free a few MiB, but delete nothing "
                 "in that directory except in `logs`"
@@ -557,7 +577,7 @@ def wait_in_foreground(supervisor: subprocess.Popen[bytes]) -> int:
     return status
 
 
-def panel(installation: Installation, state: str) -> str:
+def format_summary(installation: Installation, state: str) -> str:
     """Return the startup summary with endpoints, credentials and data directory."""
     config = installation.config()
     url = object_url(config)

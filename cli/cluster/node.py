@@ -23,13 +23,13 @@ from apid.operate.nodes import node_statuses
 from cli.api_client import OpenStack
 from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import (
-    check_free,
+    check_devices_unused,
     check_never_ran,
     default_proxy_count,
     device_paths,
     node_name,
 )
-from cli.cloud.up import check_ports_free, free_port, print_ready, split, start
+from cli.cloud.up import check_ports_free, free_port, print_ready, split_devices, start
 from cli.cluster.readdress import check_cluster_listen
 from cli.options import data_option, json_option, without_option
 from core.data_format import DATA_FORMAT, describe_mismatch
@@ -38,13 +38,13 @@ from core.installation import Config, Installation, Secrets, is_loopback, object
 from core.real import RealEnv, make_directory, write_durably
 from core.rpc.link import Link
 from core.rpc.membership import Member, Membership, check_member
-from core.rpc.mtls import ROSTER, Trust
+from core.rpc.mtls import MEMBERSHIP_FILE, Trust
 from noded import wire
 from noded.gossip import call_node
 from ring.store import RingStore
 
 RESPONSE_TIMEOUT_S = 3.0
-STARTING_S = 10.0  # A node daemon starts listening shortly after `up` returns.
+NODE_STARTUP_S = 10.0  # A node daemon starts listening shortly after `up` returns.
 KEY_FILE = re.compile(r"[a-z]{1,32}/[0-9]{1,9}\Z")
 
 
@@ -89,7 +89,9 @@ def primary_address(membership: Membership) -> str:
     return member.address.removeprefix("tls:")
 
 
-async def request_join_token(installation: Installation, membership: Membership, valid_s: int) -> str:
+async def request_join_token(
+    installation: Installation, membership: Membership, valid_s: int
+) -> str:
     """Request a join token from the primary node, authenticating as a cluster node."""
     link = Link(
         RealEnv(),
@@ -163,8 +165,8 @@ def join(
     check_never_ran(installation)
     member = Member(name or node_name(), f"tls:{cluster_listen}", zone, region)
     check_member(member)
-    paths = device_paths(installation, split(devices))
-    check_free(installation, paths)
+    paths = device_paths(installation, split_devices(devices))
+    check_devices_unused(installation, paths)
     config = Config(
         installation="",
         listen=listen,
@@ -205,7 +207,7 @@ def join(
         start(installation, detach=True)
         print_ready(installation, began)
     click.echo("Next, on the primary node: ringstack ring plan, then apply.")
-    membership = Trust(installation.identity).roster()
+    membership = Trust(installation.identity).membership()
     if len(membership.members) == 2:
         click.echo(
             f"With two nodes, the cloud still stops when {membership.keeper} is down. With "
@@ -242,7 +244,7 @@ def become_member(
     )
 
     async def ask_to_join() -> tuple[bytes, wire.JoinResponse]:
-        pem = await join_client.fetch_authority(address, fingerprint, wait_s=STARTING_S)
+        pem = await join_client.fetch_authority(address, fingerprint, wait_s=NODE_STARTUP_S)
         return pem, await join_client.join(address, pem, request)
 
     pem, response = asyncio.run(ask_to_join())
@@ -267,7 +269,7 @@ def store_join_response(
         make_directory(directory)
     authority.store_certificate(installation.identity, response.certificate, pem)
     authority.verify(pem, response.roster)
-    write_durably(installation.identity / ROSTER, response.roster)
+    write_durably(installation.identity / MEMBERSHIP_FILE, response.roster)
     RingStore(installation.ring).write(decode_epoch(response.ring, "the primary node's ring"))
     for name, key in response.keys.items():
         if not KEY_FILE.match(name):
@@ -312,7 +314,9 @@ def list_(data: Path, *, as_json: bool) -> None:
         click.echo(json.dumps({"version": membership.version, "nodes": rows}, indent=2))
         return
     width = max(len("node"), *(len(row["name"]) for row in rows))
-    click.echo(f"{'node':<{width}}  {'address':<24} {'region':>6} {'zone':>5} {'devices':>7}  state")
+    click.echo(
+        f"{'node':<{width}}  {'address':<24} {'region':>6} {'zone':>5} {'devices':>7}  state"
+    )
     for row in rows:
         state = f"ring {row['ring']}" if row["up"] else "unreachable"
         role = ", primary" if row["keeper"] else ", lost" if row["lost"] else ""
@@ -366,7 +370,9 @@ def is_reachable(installation: Installation, name: str) -> bool:
     membership = membership_of(installation)
     members = tuple(member for member in membership.members if member.name == name)
     single_member = msgspec.structs.replace(membership, members=members)
-    return any(row["up"] for row in asyncio.run(node_statuses(RealEnv(), installation, single_member)))
+    return any(
+        row["up"] for row in asyncio.run(node_statuses(RealEnv(), installation, single_member))
+    )
 
 
 async def servers_on(installation: Installation, name: str) -> list[str]:
@@ -437,7 +443,7 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
     keeper.membership_of(installation).without(name)
     was_lost = any(device.node == name for device in RingStore(installation.ring).draft().lost)
     server_notice = check_servers(installation, name, lost=lost or was_lost)
-    doubtful = rebalance.query_quorum(installation).doubtful if lost else set()
+    doubtful = rebalance.query_quorum(installation).resyncing if lost else set()
     staged = keeper.remove(
         installation, name, lost=lost, accept_loss=accept_loss, doubtful=doubtful
     )

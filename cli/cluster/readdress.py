@@ -26,7 +26,7 @@ from ring.store import RingStore
 
 RESPONSE_TIMEOUT_S = 10.0
 # Marker file in the data directory, kept until the ring and membership list have the new address.
-IN_PROGRESS = "readdressing"
+READDRESS_MARKER = "readdressing"
 
 
 def set_cluster_address(installation: Installation, listen: str, *, plain_links: bool) -> None:
@@ -63,7 +63,7 @@ def set_cluster_address(installation: Installation, listen: str, *, plain_links:
             )
         # Validate now, so that the change cannot be rejected after it has started.
         _addresses(installation, config, current)
-        write_durably(installation.data / IN_PROGRESS, b"")
+        write_durably(installation.data / READDRESS_MARKER, b"")
         installation.write_config(config)
     apply_new_address(installation)
 
@@ -73,7 +73,7 @@ def apply_new_address(installation: Installation) -> None:
 
     The function is safe to interrupt and repeat.
     """
-    marker = installation.data / IN_PROGRESS
+    marker = installation.data / READDRESS_MARKER
     if not marker.exists():
         return
     from noded import primary
@@ -98,7 +98,9 @@ def _addresses(installation: Installation, config: Config, epoch: Epoch) -> dict
     """
     readdressed: list[Device] = []
     for device in epoch.devices:
-        address = next_address(installation.listens(config), readdressed, config.objectd_count)
+        address = next_address(
+            installation.objectd_base_address(config), readdressed, config.objectd_count
+        )
         readdressed.append(dataclasses.replace(device, address=address))
     return {device.id: device.address for device in readdressed}
 
@@ -129,7 +131,7 @@ def readdress(installation: Installation, address: str) -> None:
         Unavailable: The primary node does not respond.
     """
     config, trust = installation.config(), Trust(installation.identity)
-    membership = trust.roster()
+    membership = trust.membership()
     primary_member = membership.member(membership.keeper)
     if primary_member is None or primary_member.name == config.node:
         raise Conflict(
@@ -168,7 +170,9 @@ def check_addresses(config: Config) -> None:
     hosts_by_option = {"--listen ADDRESS": config.listen}
     if config.cluster_listen is not None:
         hosts_by_option["--cluster-listen ADDRESS:PORT"] = split_host(config.cluster_listen)[0]
-    missing = {option: host for option, host in hosts_by_option.items() if not _is_here(host)}
+    missing = {
+        option: host for option, host in hosts_by_option.items() if not _is_local_address(host)
+    }
     if missing:
         raise Conflict(
             "NoAddress",
@@ -180,7 +184,7 @@ def check_addresses(config: Config) -> None:
         )
 
 
-def _is_here(host: str) -> bool:
+def _is_local_address(host: str) -> bool:
     try:
         listener_at(host, 0).close()
     except OSError as error:

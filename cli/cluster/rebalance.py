@@ -28,9 +28,9 @@ from store.cluster import Cluster
 from store.connect import connect
 
 T = TypeVar("T")
-LINKS_UP_S = 3.0
-LOOK_EVERY_S = 1.0
-QUIET_LINE_EVERY_S = 10.0
+CONNECT_TIMEOUT_S = 3.0
+POLL_INTERVAL_S = 1.0
+PLAIN_OUTPUT_INTERVAL_S = 10.0
 
 
 def query_cluster(
@@ -43,7 +43,7 @@ def query_cluster(
     async def work() -> T:
         cluster = connect(installation, RealEnv(), background=True)
         try:
-            await cluster.wait_up(LINKS_UP_S)
+            await cluster.wait_up(CONNECT_TIMEOUT_S)
             return await query(cluster)
         finally:
             cluster.close()
@@ -78,7 +78,7 @@ def follow(data: Path, goal: Goal) -> bool:
     async def work() -> None:
         cluster = connect(installation, RealEnv(), background=True)
         try:
-            await cluster.wait_up(LINKS_UP_S)
+            await cluster.wait_up(CONNECT_TIMEOUT_S)
             monitor = RebalanceMonitor(store, cluster)
             last_printed = 0.0
             while True:
@@ -93,10 +93,10 @@ def follow(data: Path, goal: Goal) -> bool:
                 text = describe(progress, paused=store.throttle().paused)
                 done = max(0, goal.planned_parts - progress.left_parts)
                 bar.update(task, completed=done, text=text)
-                if plain and time.monotonic() - last_printed > QUIET_LINE_EVERY_S:
+                if plain and time.monotonic() - last_printed > PLAIN_OUTPUT_INTERVAL_S:
                     last_printed = time.monotonic()
                     click.echo(f"{done} of {goal.planned_parts} replicas; {text}")
-                await asyncio.sleep(LOOK_EVERY_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
         finally:
             cluster.close()
 
@@ -112,9 +112,10 @@ def describe(progress: RebalanceProgress, *, paused: bool) -> str:
     """Format rebalance progress as one line."""
     if paused:
         return f"paused; {format_bytes(progress.left_bytes)} left"
-    if progress.awaited:
+    if progress.unresponsive_targets:
         names = ", ".join(
-            f"{device.name} ({device.path} on {device.node})" for device in progress.awaited
+            f"{device.name} ({device.path} on {device.node})"
+            for device in progress.unresponsive_targets
         )
         return (
             f"no response from {names}: run `ringstack doctor` there, or roll back with "

@@ -16,7 +16,7 @@ from core.errors import Conflict
 from core.installation import RENAMING, Config, Installation
 from core.real import write_durably
 from core.rpc.membership import Member, check_member
-from core.rpc.mtls import ROSTER
+from core.rpc.mtls import MEMBERSHIP_FILE
 from core.sql.database import Connection, Database
 from noded import device_cluster_record, primary
 from ring.device import Device
@@ -28,11 +28,19 @@ def check_rename(installation: Installation, new_config: Config) -> None:
     config, store = installation.config(), RingStore(installation.ring)
     check_member(Member(new_config.node, "tls:any:1", new_config.zone, new_config.ring_region))
     membership = (
-        primary.membership_of(installation) if (installation.identity / ROSTER).exists() else None
+        primary.membership_of(installation)
+        if (installation.identity / MEMBERSHIP_FILE).exists()
+        else None
     )
     current = store.current()
-    has_other_nodes = current is None or any(device.node != config.node for device in current.devices)
-    if current is None or has_other_nodes or (membership is not None and len(membership.members) > 1):
+    has_other_nodes = current is None or any(
+        device.node != config.node for device in current.devices
+    )
+    if (
+        current is None
+        or has_other_nodes
+        or (membership is not None and len(membership.members) > 1)
+    ):
         raise Conflict(
             "NotAlone", "the node name and zone cannot change, because other nodes depend on them"
         )
@@ -43,7 +51,10 @@ def check_rename(installation: Installation, new_config: Config) -> None:
         new_config.node,
         new_config.zone,
     ):
-        raise Conflict("OlderCopy", device_cluster_record.older_than(installation, newer_record))
+        raise Conflict(
+            "OlderCopy",
+            device_cluster_record.outdated_directory_message(installation, newer_record),
+        )
     if current.joint or store.goal() is not None:
         raise Conflict(
             "RingChanges",
@@ -57,7 +68,7 @@ def check_rename(installation: Installation, new_config: Config) -> None:
     ):
         raise Conflict("Zones", "the devices of this node have individual zones: omit --zone")
     if new_config.node != config.node:
-        _in_database(
+        _run_in_transaction(
             installation,
             new_config.database,
             lambda db: rename_host.check_rename(db, config.node, new_config.node),
@@ -99,16 +110,16 @@ def apply_rename(installation: Installation, database: str = "") -> None:
         assert current is not None
         store.write_draft(dataclasses.replace(draft, devices=renamed(draft.devices)))
         if renamed(current.devices) != current.devices:
-            store.publish(current.described(renamed(current.devices)))
-        if (installation.identity / ROSTER).exists():
+            store.publish(current.with_devices(renamed(current.devices)))
+        if (installation.identity / MEMBERSHIP_FILE).exists():
             primary.rename_primary(installation, config)
     if name != config.node:
         url = database or config.database
-        _in_database(installation, url, lambda db: rename_host.rename(db, name, config.node))
+        _run_in_transaction(installation, url, lambda db: rename_host.rename(db, name, config.node))
     marker.unlink()
 
 
-def _in_database(
+def _run_in_transaction(
     installation: Installation, url: str, work: Callable[[Connection], Awaitable[None]]
 ) -> None:
     """Run `work` in one transaction if the database exists, or raise Unavailable."""

@@ -177,7 +177,7 @@ def remove(data: Path, *, device: str) -> None:
 @json_option
 def plan(data: Path, *, as_json: bool) -> None:
     """Preview the data movement for the staged changes, in total and per device."""
-    planned = ring_change.plan(Installation(data), _live(data))
+    planned = ring_change.plan(Installation(data), _sample_cluster_state(data))
     if as_json:
         _print_json(planned.to_json())
     else:
@@ -202,7 +202,7 @@ def apply(data: Path, *, as_json: bool, detach: bool) -> None:
     The running cloud moves data one epoch at a time. It is safe to interrupt this command.
     """
     installation = Installation(data)
-    planned = ring_change.apply(installation, _live(data), time.time_ns() // 1000)
+    planned = ring_change.apply(installation, _sample_cluster_state(data), time.time_ns() // 1000)
     if as_json:
         _print_json(planned.to_json() | {"moving": planned.moving})
     elif not (planned.changes or planned.moving):
@@ -216,7 +216,7 @@ def apply(data: Path, *, as_json: bool, detach: bool) -> None:
         _follow(data)
 
 
-def _live(data: Path) -> ClusterState | None:
+def _sample_cluster_state(data: Path) -> ClusterState | None:
     """Return the state of a running cloud's devices, or None if it is not running."""
     installation = Installation(data)
     if RingStore(installation.ring).current() is None:
@@ -236,7 +236,7 @@ def _follow(data: Path) -> None:
         epoch = _store(data).current()
         click.echo(f"The ring is at epoch {epoch.number if epoch else 0}.")
         # A finished ring change does not imply that a lost device's replicas have been rebuilt.
-        rebalance.show_health(health(_live(data)), click.echo)
+        rebalance.show_health(health(_sample_cluster_state(data)), click.echo)
     else:
         click.echo("The rebalance continues in the background; see ringstack ring status.")
 

@@ -6,7 +6,7 @@ from rich.console import Console
 from rich.table import Table
 
 from apid.operate.ring_change import RingPlan
-from apid.operate.ring_facts import Held
+from apid.operate.ring_facts import PartitionCounts
 from ring.device import Device
 from ring.draft import Draft
 from ring.epoch import Epoch, Location
@@ -64,7 +64,7 @@ def show_status(
         for report in reports:
             table.add_row(
                 str(report.width),
-                ", ".join(_users(draft, report.width)),
+                ", ".join(_table_users(draft, report.width)),
                 f"{report.balance_percent:.2f}",
                 f"{report.weight_balance_percent:.2f}",
                 f"{report.dispersion_percent:.2f}",
@@ -76,7 +76,7 @@ def show_status(
         _print(f"staged: {line}")
 
 
-def show_devices(source: Draft | Epoch, partition_counts: Held) -> None:
+def show_devices(source: Draft | Epoch, partition_counts: PartitionCounts) -> None:
     """Print tables of the devices and the policies."""
     widths = [f"partitions ({width})" for width in partition_counts]
     devices = _table("id", "name", "region", "zone", "node", "address", "path", "weight", *widths)
@@ -97,7 +97,7 @@ def show_devices(source: Draft | Epoch, partition_counts: Held) -> None:
         policies.add_row(
             str(policy.id),
             policy.name,
-            _kind(policy),
+            _describe_policy(policy),
             str(policy.width),
             policy.codec,
             "yes" if policy.is_default else "",
@@ -142,12 +142,12 @@ def format_bytes(count: int) -> str:
     return f"{size:.1f} PiB"
 
 
-def _users(draft: Draft, width: int) -> list[str]:
+def _table_users(draft: Draft, width: int) -> list[str]:
     index = ["index"] if draft.settings.index_replicas == width else []
     return index + [policy.name for policy in draft.policies if policy.width == width]
 
 
-def _kind(policy: Policy) -> str:
+def _describe_policy(policy: Policy) -> str:
     if policy.kind == "replicated":
         return f"{policy.replicas} replicas"
     return f"erasure {policy.data}+{policy.parity}"

@@ -77,9 +77,9 @@ async def _scrub(
         before = {target.device: await _status(target) for target in targets}
         head = wire.encode(maintenance_wire.ScrubCall(rate_bytes_s))
         for target in targets:
-            await target.link.ask(wire.SCRUB, target.device, head)
+            await target.link.request(wire.SCRUB, target.device, head)
         if wait:
-            await _wait(targets, before, names, bar=bar)
+            await _wait_for_scrub(targets, before, names, bar=bar)
             await _wait_for_repair(targets)
         return [ScrubProgress(names[target.device], await _status(target)) for target in targets]
     finally:
@@ -88,14 +88,14 @@ async def _scrub(
 
 async def _status(target: Target) -> wire.DeviceStatus:
     async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-        frame = await target.link.ask(wire.STATUS, target.device, b"")
+        frame = await target.link.request(wire.STATUS, target.device, b"")
     for status in wire.decode_status(frame.body) if frame.status == wire.OK else []:
         if status.device == target.device:
             return status
     raise Unavailable("NoAnswer", f"device {target.device} is unreachable")
 
 
-async def _wait(
+async def _wait_for_scrub(
     targets: list[Target],
     before: dict[int, wire.DeviceStatus],
     names: dict[int, str],

@@ -16,8 +16,8 @@ from core.real import RealEnv
 from store.connect import connect
 from store.repair.throttle import Throttle
 from store.sweep.agent import RATE_BYTES_S
-from store.sweep.orphans import Orphans, Swept
-from store.sweep.tombstones import Reclaimed, Tombstones
+from store.sweep.orphans import OrphanSweep, SweepResult
+from store.sweep.tombstones import ReclaimResult, TombstoneSweep
 
 RESPONSE_TIMEOUT_S = 10.0
 
@@ -36,7 +36,9 @@ def sweep(data: Path, *, as_json: bool) -> None:
         summary = {"tombstones": reclaimed._asdict(), "orphans": swept._asdict()}
         click.echo(json.dumps(summary, indent=2))
     else:
-        caveat = "" if reclaimed.complete else "; some replicas are unreachable, or ranges are moving"
+        caveat = (
+            "" if reclaimed.complete else "; some replicas are unreachable, or ranges are moving"
+        )
         click.echo(f"{reclaimed.names:,} tombstones reclaimed{caveat}")
         if swept.problem:
             click.echo(f"pass {swept.generation} is postponed: {swept.problem}")
@@ -48,14 +50,14 @@ def sweep(data: Path, *, as_json: bool) -> None:
     sys.exit(bool(swept.problem) or not reclaimed.complete)
 
 
-async def _sweep(installation: Installation) -> tuple[Reclaimed, Swept]:
+async def _sweep(installation: Installation) -> tuple[ReclaimResult, SweepResult]:
     cluster = connect(installation, RealEnv(), background=True)
     try:
         await cluster.wait_up(RESPONSE_TIMEOUT_S)
         if not any(target.link.up for target in cluster.targets):
             raise Unavailable("Down", "no device is reachable; start the cloud with `ringstack up`")
         throttle = Throttle(RATE_BYTES_S)
-        reclaimed = await Tombstones(cluster, throttle).one_pass()
-        return reclaimed, await Orphans(cluster, throttle).one_pass()
+        reclaimed = await TombstoneSweep(cluster, throttle).run_pass()
+        return reclaimed, await OrphanSweep(cluster, throttle).run_pass()
     finally:
         cluster.close()

@@ -18,7 +18,7 @@ from urllib.parse import quote
 
 import click
 
-from apid.operate.slow_requests import traced
+from apid.operate.slow_requests import find_request
 from apid.operate.why_object import explain
 from cli.api_client import OpenStack, checked_body
 from cli.cluster.rebalance import query_cluster
@@ -47,7 +47,9 @@ def of_object(data: Path, *, as_json: bool, account: str | None, container: str,
     installation = Installation(data)
     object_name = ObjectName(account or installation.secrets().account, container, name)
     paused = RingStore(installation.ring).throttle().paused
-    report = query_cluster(installation, lambda cluster: explain(cluster, object_name, paused=paused))
+    report = query_cluster(
+        installation, lambda cluster: explain(cluster, object_name, paused=paused)
+    )
     if report is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
     if as_json:
@@ -87,7 +89,7 @@ def of_request(data: Path, *, as_json: bool, request_id: str) -> None:
 
     The request ID is in the x-amz-request-id or X-Trans-Id response header.
     """
-    trace = traced(Installation(data).logs, request_id)
+    trace = find_request(Installation(data).logs, request_id)
     if trace is None:
         text = (
             f"request {request_id} is not in this machine's logs, which hold only the last "
@@ -112,7 +114,7 @@ async def _explain_server(installation: Installation, server: str) -> dict[str, 
     try:
         reply = await api.call("GET", f"/compute/why/{quote(server, safe='')}")
         if reply.status == 404:
-            server_id = await _id_of(installation, server)
+            server_id = await _find_server_id(installation, server)
             reply = await api.call("GET", f"/compute/why/{server_id}")
     finally:
         api.close()
@@ -120,7 +122,7 @@ async def _explain_server(installation: Installation, server: str) -> dict[str, 
     return report
 
 
-async def _id_of(installation: Installation, name: str) -> str:
+async def _find_server_id(installation: Installation, name: str) -> str:
     """Return the ID of the only server with this name in any project.
 
     Raises:

@@ -36,22 +36,22 @@ from cli.cloud.up import (
     check_unchanged,
     command_line_for,
     explicit_options,
-    panel,
+    format_summary,
     save_address_settings,
     start,
     wait_in_foreground,
     wait_until_settled,
 )
-from cli.demo.server import show_server
-from cli.demo.stack import show_stack
+from cli.demo.server import run_server_demo
+from cli.demo.stack import run_stack_demo
 from cli.object_client.clients import Failed, Response, S3Client, SwiftClient
 from cli.options import data_option
 from core.errors import Corrupt, Refused, RingstackError
 from core.installation import Installation
 
 BUCKET = "demo"
-AT_ONCE = 16
-TRIES = 60
+CONCURRENCY = 16
+ATTEMPTS_MAX = 60
 RETRY_S = 0.25
 FILES_MAX = 5000
 BYTES_MAX = 300_000_000
@@ -86,16 +86,18 @@ def demo(
     supervisor = ensure_running(installation, object_port, api_port, detach=not remain)
     try:
         if part == "stack":
-            if not guests_run(installation):
+            if not prepare_guests(installation):
                 raise Refused(
                     "NoServers",
                     "this demo requires the compute service, which this cloud does not run",
                 )
-            asyncio.run(show_stack(installation))
+            asyncio.run(run_stack_demo(installation))
         else:
-            asyncio.run(show(installation, local_variables(installation), tree or default_tree()))
-            if guests_run(installation):
-                show_guests(installation, stay=remain)
+            asyncio.run(
+                run_object_demo(installation, local_variables(installation), tree or default_tree())
+            )
+            if prepare_guests(installation):
+                run_guest_demo(installation, stay=remain)
     except BaseException:
         if supervisor is not None and remain:
             supervisor.terminate()
@@ -113,7 +115,7 @@ def ensure_running(
     wait_until_settled(installation)
     if installation.supervisor_pid() is not None:
         check_unchanged(installation, explicit_options(), {})
-        click.echo(panel(installation, "already running"))
+        click.echo(format_summary(installation, "already running"))
         return None
     began = time.monotonic()
     if not installation.exists:
@@ -134,11 +136,11 @@ def ensure_running(
     config = installation.config()
     check_ports_free(config.listen, config.object_port, config.api_port)
     supervisor = start(installation, detach=detach)
-    click.echo(panel(installation, f"ready in {time.monotonic() - began:.1f} s"))
+    click.echo(format_summary(installation, f"ready in {time.monotonic() - began:.1f} s"))
     return supervisor
 
 
-def guests_run(installation: Installation) -> bool:
+def prepare_guests(installation: Installation) -> bool:
     """Return True if guests can run, after seeding the default resources.
 
     If prerequisites are missing, print the reason.
@@ -155,14 +157,14 @@ def guests_run(installation: Installation) -> bool:
     return True
 
 
-def show_guests(installation: Installation, *, stay: bool) -> None:
+def run_guest_demo(installation: Installation, *, stay: bool) -> None:
     """Run the server part of the demo.
 
     A RingstackError is printed, and is re-raised unless `stay` is set, because the cloud is still
     useful without servers.
     """
     try:
-        asyncio.run(show_server(installation, Path("screen.png").absolute()))
+        asyncio.run(run_server_demo(installation, Path("screen.png").absolute()))
     except RingstackError as error:
         command = command_line_for(installation)
         click.echo(f"  failed: {error.message}\n  logs: {command('logs compute')}")
@@ -196,10 +198,10 @@ class DemoStats:
 
 def files_of(tree: Path) -> list[Item]:
     """Return the regular files of a tree in name order, up to the demo's limits."""
-    return list(_limited(tree))
+    return list(_iter_files(tree))
 
 
-def _limited(tree: Path) -> Iterator[Item]:
+def _iter_files(tree: Path) -> Iterator[Item]:
     count = total = 0
     for path in sorted(tree.rglob("*")):
         if path.is_symlink() or not path.is_file():
@@ -213,7 +215,9 @@ def _limited(tree: Path) -> Iterator[Item]:
         yield Item(path, str(path.relative_to(tree)), size)
 
 
-async def show(installation: Installation, values: Mapping[str, str], tree: Path) -> None:
+async def run_object_demo(
+    installation: Installation, values: Mapping[str, str], tree: Path
+) -> None:
     """Run the object storage demo, and raise Corrupt if any file differs."""
     items = files_of(tree)
     if not items:
@@ -230,16 +234,16 @@ async def show(installation: Installation, values: Mapping[str, str], tree: Path
     async with s3:
         (await send_with_retries(lambda: s3.create_container(BUCKET), stats)).expect()
         await store_all(s3, items, installation, stats)
-    async with SwiftClient.of(values) as swift:
+    async with SwiftClient.from_variables(values) as swift:
         different = await compare_all(swift, items, stats)
-    summary(items, stats, different)
+    print_summary(items, stats, different)
     if different:
         raise Corrupt("Different", f"{len(different)} files differ, the first is {different[0]}")
 
 
 async def send_with_retries(send: Callable[[], Awaitable[Response]], stats: DemoStats) -> Response:
     """Send a request, retrying on 5xx responses and connection errors."""
-    for _ in range(TRIES):
+    for _ in range(ATTEMPTS_MAX):
         try:
             response = await send()
             if response.status < 500:
@@ -295,7 +299,7 @@ async def run_all(
     on_progress: Callable[[float], None] | None,
     stats: DemoStats,
 ) -> None:
-    """Process the files, AT_ONCE at a time, with a progress bar on a terminal."""
+    """Process the files, CONCURRENCY at a time, with a progress bar on a terminal."""
     console = Console()
     queue = iter(items)
     done = 0
@@ -320,11 +324,11 @@ async def run_all(
                 if on_progress is not None:
                     on_progress(done)
 
-        await asyncio.gather(*(worker() for _ in range(AT_ONCE)))
+        await asyncio.gather(*(worker() for _ in range(CONCURRENCY)))
     stats.seconds[verb] = time.monotonic() - began
 
 
-def summary(items: list[Item], stats: DemoStats, different: list[str]) -> None:
+def print_summary(items: list[Item], stats: DemoStats, different: list[str]) -> None:
     """Print the demo's results and throughput."""
     total = sum(item.size for item in items)
     for verb, seconds in stats.seconds.items():

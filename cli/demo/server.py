@@ -18,18 +18,18 @@ from pathlib import Path
 
 import click
 
-from cli.api_client import Body, OpenStack, until
+from cli.api_client import Body, OpenStack, poll_until
 from cli.cloud.default_resources import IMAGE, PRIVATE, PUBLIC
-from computed.hostsync.agent_client import HostDaemons
+from computed.hostsync.agent_client import AgentClient
 from core.errors import NotFound, Refused, Unavailable, failure_reason
 from core.installation import Installation
 from core.real import RealEnv
 
 NAME = "demo"
 FLAVOR = "tiny"
-READY_S = 120.0
-STEP_S = 60.0
-CONNECT_S = 20
+BOOT_TIMEOUT_S = 120.0
+STEP_TIMEOUT_S = 60.0
+SSH_CONNECT_TIMEOUT_S = 20
 PROMPT = "login:"
 COMPUTE, NETWORK, VOLUME = "/compute/v2.1", "/network/v2.0", "/volume/v3"
 
@@ -42,7 +42,7 @@ def step(title: str) -> Iterator[None]:
     click.echo(f"  {title:<58} {time.monotonic() - began:6.2f} s")
 
 
-async def show_server(installation: Installation, screenshot_path: Path) -> None:
+async def run_server_demo(installation: Installation, screenshot_path: Path) -> None:
     """Run the server demo and then delete its resources.
 
     Raises:
@@ -52,14 +52,14 @@ async def show_server(installation: Installation, screenshot_path: Path) -> None
     await cloud.log_in()
     click.echo("\nBooting a server from an image on the ring")
     with tempfile.TemporaryDirectory() as directory:
-        demo = Demo(installation, cloud, Path(directory))
+        demo = ServerDemo(installation, cloud, Path(directory))
         try:
             await demo.run(screenshot_path)
         finally:
             await demo.remove()
 
 
-class Demo:
+class ServerDemo:
     """The demo server and its related resources."""
 
     def __init__(self, installation: Installation, cloud: OpenStack, directory: Path) -> None:
@@ -73,26 +73,30 @@ class Demo:
         """Run all steps of the server demo."""
         with step("compute host is up"):
             host = self._installation.config().node
-            await until(lambda: self._cloud.host_is_up(host), "compute host startup", STEP_S)
+            await poll_until(
+                lambda: self._cloud.host_is_up(host), "compute host startup", STEP_TIMEOUT_S
+            )
         with step("key pair created, server requested"):
             server = await self._create()
         with step("server is ACTIVE (nothing was copied)"):
-            await until(lambda: self._active(server["id"]), "server boot", STEP_S)
+            await poll_until(lambda: self._is_active(server["id"]), "server boot", STEP_TIMEOUT_S)
         with step("guest has booted to its login prompt"):
-            await until(lambda: self._prompt(server["id"]), "guest boot", READY_S)
+            await poll_until(
+                lambda: self._has_login_prompt(server["id"]), "guest boot", BOOT_TIMEOUT_S
+            )
         with step("floating IP accepts SSH connections"):
             await self._add_floating_ip(server["id"])
-            await until(self._answers, "SSH", STEP_S)
+            await poll_until(self._accepts_ssh, "SSH", STEP_TIMEOUT_S)
         with step("volume attached"):
             volume_id = await self._attach(server["id"])
-            disk = await until(self._disk, "guest disk detection", STEP_S)
+            disk = await poll_until(self._find_disk, "guest disk detection", STEP_TIMEOUT_S)
         with step("volume formatted and mounted by the guest"):
             await self._ssh(f"mkfs.ext4 -q /dev/{disk} && mount /dev/{disk} /mnt")
             await self._ssh("echo ringstack > /mnt/greeting && sync && cat /mnt/greeting")
         with step("volume snapshotted"):
             await self._snapshot(volume_id)
         with step(f"screen saved to {screenshot_path}"):
-            await self._save_screen(server["id"], screenshot_path)
+            await self._save_screenshot(server["id"], screenshot_path)
 
     async def _create(self) -> Body:
         pair = {"keypair": {"name": f"{NAME}-{os.getpid()}"}}
@@ -102,22 +106,22 @@ class Demo:
         self._key.chmod(0o600)
         server = {
             "name": NAME,
-            "imageRef": await self._id("/image/v2/images", "images", IMAGE),
-            "flavorRef": await self._id(f"{COMPUTE}/flavors", "flavors", FLAVOR),
-            "networks": [{"uuid": await self._id(f"{NETWORK}/networks", "networks", PRIVATE)}],
+            "imageRef": await self._find_id("/image/v2/images", "images", IMAGE),
+            "flavorRef": await self._find_id(f"{COMPUTE}/flavors", "flavors", FLAVOR),
+            "networks": [{"uuid": await self._find_id(f"{NETWORK}/networks", "networks", PRIVATE)}],
             "key_name": keypair["name"],
         }
         body = await self._cloud.call("POST", f"{COMPUTE}/servers", {"server": server})
         self._created.append(f"{COMPUTE}/servers/{body['server']['id']}")
         return dict(body["server"])
 
-    async def _id(self, path: str, kind: str, name: str) -> str:
+    async def _find_id(self, path: str, kind: str, name: str) -> str:
         resource = await self._cloud.find_by_name(path, kind, name)
         if resource is None:
             raise NotFound("NoSuchThing", f"the cloud has no {name} among its {kind}")
         return str(resource["id"])
 
-    async def _active(self, server_id: str) -> bool | None:
+    async def _is_active(self, server_id: str) -> bool | None:
         server = (await self._cloud.call("GET", f"{COMPUTE}/servers/{server_id}"))["server"]
         if server["status"] == "ERROR":
             raise Refused(
@@ -126,7 +130,7 @@ class Demo:
             )
         return True if server["status"] == "ACTIVE" else None
 
-    async def _prompt(self, server_id: str) -> bool | None:
+    async def _has_login_prompt(self, server_id: str) -> bool | None:
         action = {"os-getConsoleOutput": {"length": 20}}
         path = f"{COMPUTE}/servers/{server_id}/action"
         return True if PROMPT in (await self._cloud.call("POST", path, action))["output"] else None
@@ -134,7 +138,7 @@ class Demo:
     async def _add_floating_ip(self, server_id: str) -> None:
         ports = await self._cloud.call("GET", f"{NETWORK}/ports?device_id={server_id}")
         body = {
-            "floating_network_id": await self._id(f"{NETWORK}/networks", "networks", PUBLIC),
+            "floating_network_id": await self._find_id(f"{NETWORK}/networks", "networks", PUBLIC),
             "port_id": ports["ports"][0]["id"],
         }
         response = await self._cloud.call("POST", f"{NETWORK}/floatingips", {"floatingip": body})
@@ -146,7 +150,7 @@ class Demo:
         options = (
             *("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "BatchMode=yes"),
             # A busy, emulated guest needs seconds for its banner. `-q` would also hide errors.
-            *(f"ConnectTimeout={CONNECT_S}", "LogLevel=ERROR"),
+            *(f"ConnectTimeout={SSH_CONNECT_TIMEOUT_S}", "LogLevel=ERROR"),
         )
         process = await asyncio.create_subprocess_exec(
             *("ssh", "-i", str(self._key), *(f"-o{option}" for option in options)),
@@ -156,7 +160,7 @@ class Demo:
             stderr=subprocess.PIPE,
         )
         try:
-            async with asyncio.timeout(STEP_S):
+            async with asyncio.timeout(STEP_TIMEOUT_S):
                 output, error_output = await process.communicate()
         except TimeoutError:
             process.kill()
@@ -166,7 +170,7 @@ class Demo:
             raise Unavailable("Ssh", f"`{command}` failed over SSH to {self._address}: {reason}")
         return output.decode()
 
-    async def _answers(self) -> bool | None:
+    async def _accepts_ssh(self) -> bool | None:
         try:
             return True if await self._ssh("hostname") else None
         except Unavailable:
@@ -184,15 +188,15 @@ class Demo:
             ]
             return True if current_status == status else None
 
-        await until(lambda: is_("available"), "volume creation", STEP_S)
+        await poll_until(lambda: is_("available"), "volume creation", STEP_TIMEOUT_S)
         attachments = f"{COMPUTE}/servers/{server_id}/os-volume_attachments"
         body = {"volumeAttachment": {"volumeId": volume_id}}
         await self._cloud.call("POST", attachments, body)
-        await until(lambda: is_("in-use"), "attaching", STEP_S)
+        await poll_until(lambda: is_("in-use"), "attaching", STEP_TIMEOUT_S)
         self._created.append(f"{attachments}/{volume_id}")
         return volume_id
 
-    async def _disk(self) -> str | None:
+    async def _find_disk(self) -> str | None:
         """Return the guest's device name for the attached volume, or None if absent."""
         names = (await self._ssh("ls /sys/block")).split()
         disks = sorted(name for name in names if name.startswith("vd"))
@@ -208,11 +212,11 @@ class Demo:
             status = (await self._cloud.call("GET", path))["snapshot"]["status"]
             return True if status == "available" else None
 
-        await until(done, "snapshot creation", STEP_S)
+        await poll_until(done, "snapshot creation", STEP_TIMEOUT_S)
 
-    async def _save_screen(self, server_id: str, screenshot_path: Path) -> None:
+    async def _save_screenshot(self, server_id: str, screenshot_path: Path) -> None:
         """Fetch a screenshot from the host's agent and save it."""
-        agents = HostDaemons(RealEnv(), self._installation)
+        agents = AgentClient(RealEnv(), self._installation)
         screen = await agents.screenshot(self._installation.config().node, server_id)
         await asyncio.to_thread(screenshot_path.write_bytes, screen)
 
@@ -230,4 +234,4 @@ class Demo:
                     return None
                 return None
 
-            await until(gone, f"deletion of {path}", STEP_S)
+            await poll_until(gone, f"deletion of {path}", STEP_TIMEOUT_S)

@@ -13,17 +13,17 @@ from typing import Any
 
 import click
 
-from cli.api_client import OpenStack, until
+from cli.api_client import OpenStack, poll_until
 from cli.cloud.default_resources import IMAGE, PUBLIC
-from cli.demo.server import READY_S, STEP_S, step
+from cli.demo.server import BOOT_TIMEOUT_S, STEP_TIMEOUT_S, step
 from core.api.client import Client
 from core.errors import NotFound, Refused, RingstackError
 from core.installation import Installation
 from stackd.template.definition import ResolvedTemplate, StackDefinition
 
 SERVERS = (1, 2)
-FACTS = {"OS::stack_name": "demo", "OS::stack_id": "", "OS::project_id": ""}
-SAY_HELLO = """#!/bin/sh
+PSEUDO_PARAMETERS = {"OS::stack_name": "demo", "OS::stack_id": "", "OS::project_id": ""}
+USER_DATA = """#!/bin/sh
 mkdir -p /www && echo "hello from server NUMBER" > /www/index.html
 busybox httpd -h /www
 wget -q -O - --post-data '{"status": "SUCCESS"}' DONE
@@ -34,19 +34,21 @@ def template() -> dict[str, Any]:
     """Return the demo's Heat template."""
     resources: dict[str, Any] = {
         "network": {"type": "OS::Neutron::Net"},
-        "subnet": _of("OS::Neutron::Subnet", network=_get("network"), cidr="10.21.0.0/24"),
-        "router": _of("OS::Neutron::Router", external_gateway_info={"network": PUBLIC}),
-        "leg": _of("OS::Neutron::RouterInterface", router=_get("router"), subnet=_get("subnet")),
-        "web": _of(
+        "subnet": _resource("OS::Neutron::Subnet", network=_ref("network"), cidr="10.21.0.0/24"),
+        "router": _resource("OS::Neutron::Router", external_gateway_info={"network": PUBLIC}),
+        "leg": _resource(
+            "OS::Neutron::RouterInterface", router=_ref("router"), subnet=_ref("subnet")
+        ),
+        "web": _resource(
             "OS::Neutron::SecurityGroup",
             rules=[{"protocol": "tcp", "port_range_min": 80, "port_range_max": 80}],
         ),
         "done": {"type": "OS::Heat::WaitConditionHandle"},
     }
     for number in SERVERS:
-        resources |= _server(number)
-    resources["ready"] = _of(
-        "OS::Heat::WaitCondition", handle=_get("done"), timeout=READY_S, count=len(SERVERS)
+        resources |= _server_resources(number)
+    resources["ready"] = _resource(
+        "OS::Heat::WaitCondition", handle=_ref("done"), timeout=BOOT_TIMEOUT_S, count=len(SERVERS)
     )
     resources["ready"]["depends_on"] = [f"server{number}" for number in SERVERS]
     addresses = {
@@ -61,36 +63,38 @@ def template() -> dict[str, Any]:
     }
 
 
-def _server(number: int) -> dict[str, Any]:
+def _server_resources(number: int) -> dict[str, Any]:
     """Return the resources of one server with its port, floating IP and volume."""
     port, address = f"port{number}", f"address{number}"
     server, disk = f"server{number}", f"disk{number}"
     params = {"NUMBER": number, "DONE": {"get_attr": ["done", "endpoint"]}}
     resources = {
-        port: _of("OS::Neutron::Port", network=_get("network"), security_groups=[_get("web")]),
-        address: _of("OS::Neutron::FloatingIP", floating_network=PUBLIC, port_id=_get(port)),
-        disk: _of("OS::Cinder::Volume", size={"get_param": "disk_gb"}),
-        server: _of(
+        port: _resource(
+            "OS::Neutron::Port", network=_ref("network"), security_groups=[_ref("web")]
+        ),
+        address: _resource("OS::Neutron::FloatingIP", floating_network=PUBLIC, port_id=_ref(port)),
+        disk: _resource("OS::Cinder::Volume", size={"get_param": "disk_gb"}),
+        server: _resource(
             "OS::Nova::Server",
             image=IMAGE,
             flavor="tiny",
-            networks=[{"port": _get(port)}],
+            networks=[{"port": _ref(port)}],
             user_data_format="RAW",
-            user_data={"str_replace": {"template": SAY_HELLO, "params": params}},
+            user_data={"str_replace": {"template": USER_DATA, "params": params}},
         ),
-        f"plug{number}": _of(
-            "OS::Cinder::VolumeAttachment", instance_uuid=_get(server), volume_id=_get(disk)
+        f"plug{number}": _resource(
+            "OS::Cinder::VolumeAttachment", instance_uuid=_ref(server), volume_id=_ref(disk)
         ),
     }
     resources[port]["depends_on"], resources[address]["depends_on"] = "subnet", "leg"
     return resources
 
 
-def _of(resource_type: str, **properties: Any) -> dict[str, Any]:
+def _resource(resource_type: str, **properties: Any) -> dict[str, Any]:
     return {"type": resource_type, "properties": properties}
 
 
-def _get(name: str) -> dict[str, str]:
+def _ref(name: str) -> dict[str, str]:
     return {"get_resource": name}
 
 
@@ -105,13 +109,14 @@ def format_graph(dependencies: Mapping[str, set[str]]) -> list[str]:
     while ready := sorted(order.get_ready()):
         order.done(*ready)
         labels = (
-            f"{name} ({', '.join(sorted(dependencies[name]))})" if dependencies[name] else name for name in ready
+            f"{name} ({', '.join(sorted(dependencies[name]))})" if dependencies[name] else name
+            for name in ready
         )
         lines.append(f"{'   ' if lines else ''}{' · '.join(labels)}")
     return [f"{'└─ ' if index else ''}{line.strip()}" for index, line in enumerate(lines)]
 
 
-async def show_stack(installation: Installation) -> None:
+async def run_stack_demo(installation: Installation) -> None:
     """Run the stack demo and then delete the stack.
 
     Raises:
@@ -138,7 +143,9 @@ class StackDemo:
     async def run(self) -> None:
         """Run all steps of the stack demo."""
         stack_template = template()
-        dependencies = ResolvedTemplate(StackDefinition(stack_template), FACTS).dependencies
+        dependencies = ResolvedTemplate(
+            StackDefinition(stack_template), PSEUDO_PARAMETERS
+        ).dependencies
         click.echo(
             f"\nTwo web servers from one template: {len(dependencies)} resources and their dependencies"
         )
@@ -148,10 +155,12 @@ class StackDemo:
             body = {"stack_name": self._name, "template": stack_template}
             response = await self._cloud.call("POST", self._stacks, body)
             self._path = f"{self._stacks}/{self._name}/{response['stack']['id']}"
-            stack = await until(lambda: self._done("CREATE"), "stack creation", 2 * READY_S)
+            stack = await poll_until(
+                lambda: self._stack_if_complete("CREATE"), "stack creation", 2 * BOOT_TIMEOUT_S
+            )
         for output in stack["outputs"]:
             with step(f"http://{output['output_value']}/ answers"):
-                await self._page(output["output_value"])
+                await self._wait_for_page(output["output_value"])
         change = {"template": stack_template, "parameters": {"disk_gb": 2}}
         preview = await self._cloud.call("PUT", f"{self._path}/preview", change)
         change_counts = {
@@ -165,16 +174,18 @@ class StackDemo:
         )
         with step("volumes extended while the servers run"):
             await self._cloud.call("PUT", self._path, change)
-            await until(lambda: self._done("UPDATE"), "stack update", STEP_S)
+            await poll_until(
+                lambda: self._stack_if_complete("UPDATE"), "stack update", STEP_TIMEOUT_S
+            )
 
-    async def _done(self, action: str) -> dict[str, Any] | None:
+    async def _stack_if_complete(self, action: str) -> dict[str, Any] | None:
         """Return the stack once `action` is complete, or raise Refused if it failed."""
         stack: dict[str, Any] = (await self._cloud.call("GET", self._path))["stack"]
         if stack["stack_status"].endswith("_FAILED"):
             raise Refused("Stack", stack["stack_status_reason"])
         return stack if stack["stack_status"] == f"{action}_COMPLETE" else None
 
-    async def _page(self, address: str) -> None:
+    async def _wait_for_page(self, address: str) -> None:
         async def answers() -> bool | None:
             try:
                 reply = await Client(f"http://{address}").call("GET", "/")
@@ -182,7 +193,7 @@ class StackDemo:
                 return None
             return True if reply.status == 200 and b"hello from server" in reply.body else None
 
-        await until(answers, f"the page at {address}", STEP_S)
+        await poll_until(answers, f"the page at {address}", STEP_TIMEOUT_S)
 
     async def remove(self) -> None:
         """Delete the stack and wait until it is gone."""
@@ -191,10 +202,10 @@ class StackDemo:
 
         async def gone() -> bool | None:
             try:
-                return True if await self._done("DELETE") else None
+                return True if await self._stack_if_complete("DELETE") else None
             except NotFound:
                 return True
 
         with step("stack and all its resources deleted"):
             await self._cloud.call("DELETE", self._path)
-            await until(gone, "stack deletion", 2 * STEP_S)
+            await poll_until(gone, "stack deletion", 2 * STEP_TIMEOUT_S)

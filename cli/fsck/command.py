@@ -55,9 +55,9 @@ def fsck(data: Path, rebuild: str | None, *, deep: bool, as_json: bool) -> None:
             record_count = offline.rebuild(installation, rebuild, report)
             report.notes.append(f"the index of {rebuild} was rebuilt from {record_count:,} records")
         elif running:
-            report = asyncio.run(_online(installation, report_progress, deep=deep))
+            report = asyncio.run(_check_online(installation, report_progress, deep=deep))
         else:
-            asyncio.run(_offline(installation, report, report_progress, deep=deep))
+            asyncio.run(_check_offline(installation, report, report_progress, deep=deep))
     seconds = time.monotonic() - began
     if as_json:
         document = {**report.as_dict(), "online": running, "seconds": round(seconds, 3)}
@@ -67,7 +67,7 @@ def fsck(data: Path, rebuild: str | None, *, deep: bool, as_json: bool) -> None:
     sys.exit(not report.clean)
 
 
-async def _online(installation: Installation, report_progress: Tell, *, deep: bool) -> Report:
+async def _check_online(installation: Installation, report_progress: Tell, *, deep: bool) -> Report:
     cluster = connect(installation, RealEnv(), background=True)
     try:
         await cluster.wait_up(RESPONSE_TIMEOUT_S)
@@ -78,17 +78,17 @@ async def _online(installation: Installation, report_progress: Tell, *, deep: bo
         cluster.close()
 
 
-async def _offline(
+async def _check_offline(
     installation: Installation, report: Report, report_progress: Tell, *, deep: bool
 ) -> None:
     """Verify each local device, then cross-check them if all devices are local."""
     epoch = offline.ring_of(installation)
-    with offline.Offline(installation, epoch, report) as devices:
+    with offline.OfflineDevices(installation, epoch, report) as devices:
         devices.open_all()
         report_progress("logs and indexes", 0, 0)
         devices.verify(deep=deep)
         if len(devices.local_devices) < len(epoch.devices):
-            report.looked["devices"] = len(devices.devices)
+            report.checked["devices"] = len(devices.devices)
             text = "devices on other nodes were not checked; start the cloud to check all devices"
             report.notes.append(text)
             return
@@ -114,7 +114,7 @@ def _progress(*, quiet: bool) -> Iterator[Tell]:
     """Yield a progress callback that draws a bar on a terminal and is silent otherwise."""
     console = Console(stderr=True)
     if quiet or not console.is_terminal:
-        yield _silent
+        yield _ignore_progress
         return
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn())
     with Progress(*columns, console=console, transient=True) as bar:
@@ -126,13 +126,13 @@ def _progress(*, quiet: bool) -> Iterator[Tell]:
         yield report_progress
 
 
-def _silent(phase: str, done: int, total: int) -> None:
+def _ignore_progress(phase: str, done: int, total: int) -> None:
     """Discard progress updates, for machine-readable output."""
     del phase, done, total
 
 
 def _show(report: Report, seconds: float) -> None:
-    checked = report.looked
+    checked = report.checked
     console = Console()
     if report.counts:
         table = Table(box=None, pad_edge=False)

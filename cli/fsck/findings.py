@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import NamedTuple
 
-TEXTS_MAX = 200  # Findings of each kind that are kept and shown.
+FINDINGS_PER_KIND_MAX = 200  # Findings of each kind that are kept and shown.
 
 KINDS = {
     "away": "a device is unreachable or unreadable",
@@ -36,14 +36,14 @@ class Report:
         self.counts: Counter[str] = Counter()
         self.findings: list[Finding] = []
         self.notes: list[str] = []
-        self.looked: dict[str, int] = dict.fromkeys(
+        self.checked: dict[str, int] = dict.fromkeys(
             ("devices", "ranges", "registers", "records", "blobs", "pieces", "bytes"), 0
         )
 
-    def find(self, kind: str, text: str) -> None:
+    def add_finding(self, kind: str, text: str) -> None:
         """Record a finding."""
         self.counts[kind] += 1
-        if self.counts[kind] <= TEXTS_MAX:
+        if self.counts[kind] <= FINDINGS_PER_KIND_MAX:
             self.findings.append(Finding(kind, text))
 
     @property
@@ -55,7 +55,7 @@ class Report:
         """Return the report as a dict for `--json` output."""
         return {
             "clean": self.clean,
-            "looked": self.looked,
+            "looked": self.checked,
             "counts": dict(self.counts),
             "findings": [finding._asdict() for finding in self.findings],
             "notes": self.notes,

@@ -32,7 +32,7 @@ from ring.store import RingStore
 
 # Reported as free space, so that the index being rebuilt can be committed.
 REBUILT_FREE_BYTES = 1 << 62
-NEW, OLD = "index.new", "index.old"
+NEW_INDEX, OLD_INDEX = "index.new", "index.old"
 
 
 def ring_of(installation: Installation) -> Epoch:
@@ -44,7 +44,7 @@ def ring_of(installation: Installation) -> Epoch:
 
 
 @contextlib.contextmanager
-def locked(path: Path) -> Iterator[None]:
+def lock_device(path: Path) -> Iterator[None]:
     """Lock a device exclusively, or raise Conflict if another process is using it."""
     fd = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
@@ -56,7 +56,7 @@ def locked(path: Path) -> Iterator[None]:
         os.close(fd)
 
 
-class Offline:
+class OfflineDevices:
     """This machine's devices, opened with private indexes in a scratch directory."""
 
     def __init__(self, installation: Installation, epoch: Epoch, report: Report) -> None:
@@ -87,14 +87,14 @@ class Offline:
             try:
                 self.devices[ring_device.id] = self._open(ring_device)
             except (Corrupt, Conflict, OSError, msgspec.MsgspecError) as error:
-                self._report.find("away", f"{ring_device.name}: {error}")
+                self._report.add_finding("away", f"{ring_device.name}: {error}")
 
     def _open(self, ring_device: RingDevice) -> Device:
         path = self._installation.device_path(ring_device.path)
         identity = identity_in(path)
         if identity.device != ring_device.id:
             raise Corrupt("WrongDevice", f"{path} belongs to device {identity.device}")
-        self._stack.enter_context(locked(path))
+        self._stack.enter_context(lock_device(path))
         scratch = self.scratch / f"d{ring_device.id}"
         device, _ = _open_on_index_copy(path, scratch, identity, self._report)
         if device is None:
@@ -111,7 +111,7 @@ class Offline:
         """Verify the internal consistency of each device."""
         for device in self.devices.values():
             for kind, text in verify_device(device, deep=deep):
-                self._report.find(kind, f"{device.identity.name}: {text}")
+                self._report.add_finding(kind, f"{device.identity.name}: {text}")
 
 
 def identity_in(path: Path) -> DeviceIdentity:
@@ -144,10 +144,10 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
         raise NotFound("NoDevice", f"there is no device {device_name!r} on this machine")
     path = installation.device_path(matches[0].path)
     identity = identity_in(path)
-    with locked(path), tempfile.TemporaryDirectory(prefix="fsck-") as scratch:
-        shutil.rmtree(path / NEW, ignore_errors=True)
+    with lock_device(path), tempfile.TemporaryDirectory(prefix="fsck-") as scratch:
+        shutil.rmtree(path / NEW_INDEX, ignore_errors=True)
         disk = ReadOnlyDisk(path, REBUILT_FREE_BYTES)
-        new = Device(RealEnv(), disk, LmdbIndex(path / NEW), identity)
+        new = Device(RealEnv(), disk, LmdbIndex(path / NEW_INDEX), identity)
         old, has_lost = _open_on_index_copy(path, Path(scratch) / "old", identity, report)
         if old is not None:
             old.write_counters()
@@ -157,7 +157,7 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
             report.notes.append("there was no trusted index to compare with")
         _report_lost(new, report)
         # Persist the data loss on the device before the new index is trusted.
-        if new.lost or has_lost:
+        if new.lost_regions or has_lost:
             new.begin_doubt()
             save_state(RealDisk(path), new.state)
             write_list(RealDisk(path), new.log.sizes, new.log.active)
@@ -166,7 +166,7 @@ def rebuild(installation: Installation, device_name: str, report: Report) -> int
             old.index.close(clean=False)
             old.log.close()
         new.close(clean=True)
-        _swap(path, keep=not report.clean)
+        _install_new_index(path, keep=not report.clean)
     return record_count
 
 
@@ -191,14 +191,14 @@ def _open_on_index_copy(
         index.close(clean=False)
         if error.code not in REBUILD_CODES:
             raise
-        report.find("log", f"{identity.name}: {error.message}")
+        report.add_finding("log", f"{identity.name}: {error.message}")
         return None, error.code == LOST_LOG
 
 
 def _report_lost(device: Device, report: Report) -> None:
-    for lost_range in device.lost:
+    for lost_range in device.lost_regions:
         where = f"{device.identity.name}: segment {lost_range.segment}, byte {lost_range.offset}"
-        report.find(
+        report.add_finding(
             "log",
             (
                 f"{where}: {lost_range.length} bytes are lost; registers will be recovered "
@@ -211,16 +211,16 @@ def _compare(old: Device, new: Device, report: Report) -> None:
     generation = new.generation.number
     for position, text in enumerate(differences(old.index, new.index, generation)):
         if position < REPORTED_MAX:
-            report.find("count", f"{new.identity.name}: {text}")
+            report.add_finding("count", f"{new.identity.name}: {text}")
         else:
             report.counts["count"] += 1
 
 
-def _swap(path: Path, *, keep: bool) -> None:
-    shutil.rmtree(path / OLD, ignore_errors=True)
+def _install_new_index(path: Path, *, keep: bool) -> None:
+    shutil.rmtree(path / OLD_INDEX, ignore_errors=True)
     if (path / "index").exists():
-        (path / "index").rename(path / OLD)
-    (path / NEW).rename(path / "index")
+        (path / "index").rename(path / OLD_INDEX)
+    (path / NEW_INDEX).rename(path / "index")
     sync_directory(path)
     if not keep:
-        shutil.rmtree(path / OLD, ignore_errors=True)
+        shutil.rmtree(path / OLD_INDEX, ignore_errors=True)

@@ -13,7 +13,7 @@ from store.layout import layout_of
 from store.record import Extent
 
 
-class Pieces(msgspec.Struct, gc=False):
+class BlobPieces(msgspec.Struct, gc=False):
     """The pieces found for one blob.
 
     Attributes:
@@ -43,7 +43,7 @@ class MissingPieces(NamedTuple):
 
 
 def missing_pieces(
-    extent: Extent, pieces: Pieces | None, policy: Policy, primaries: Mapping[int, str]
+    extent: Extent, pieces: BlobPieces | None, policy: Policy, primaries: Mapping[int, str]
 ) -> MissingPieces | None:
     """Return the missing pieces of an extent's blob, or None if it is complete.
 

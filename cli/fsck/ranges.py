@@ -25,7 +25,7 @@ class ReplicaListing(NamedTuple):
 
 def summarize_listing(listed: Sequence[wire.Row[object]], stats: wire.RangeStats) -> ReplicaListing:
     """Compute the ballots, live count and digest of a replica's listed rows."""
-    digest = rows.fold(
+    digest = rows.xor_digests(
         bytes(16),
         *(
             rows.register_digest(
@@ -68,7 +68,7 @@ def disputed_names(replicas: Mapping[int, ReplicaListing], total: int) -> list[s
     )
 
 
-def lagging(
+def find_lagging_replicas(
     range_id: bytes,
     ballots: Mapping[str, Mapping[int, bytes]],
     names: Mapping[int, str],
@@ -85,7 +85,7 @@ def lagging(
         holders = [position for position, ballot in replica_ballots.items() if ballot == best]
         if best == ZERO or len(holders) == majority.total:
             continue
-        if not majority.of(holders):
+        if not majority.is_met_by(holders):
             where = ", ".join(names[p] for p in holders)
             text = f"{name!r} in range {range_id.hex()}: only on {where}"
             findings.append(Finding("minority", text))

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 MAGIC = "070701"
-END = "TRAILER!!!"
+TRAILER_NAME = "TRAILER!!!"
 ALIGN = 4
 
 
@@ -47,16 +47,16 @@ def link(name: str, target: str) -> Entry:
 
 def archive(entries: Iterable[Entry]) -> bytes:
     """Serialize entries into an archive. Directories must precede their contents."""
-    pieces = [_packed(number, entry) for number, entry in enumerate(entries, 1)]
-    return b"".join([*pieces, _packed(0, Entry(END, 0))])
+    pieces = [_pack_entry(number, entry) for number, entry in enumerate(entries, 1)]
+    return b"".join([*pieces, _pack_entry(0, Entry(TRAILER_NAME, 0))])
 
 
-def _packed(number: int, entry: Entry) -> bytes:
+def _pack_entry(number: int, entry: Entry) -> bytes:
     name = entry.name.encode() + b"\0"
     fields = (number, entry.mode, 0, 0, 1, 0, len(entry.data), 0, 0, 0, 0, len(name), 0)
     head = MAGIC.encode() + b"".join(f"{field:08x}".encode() for field in fields) + name
-    return _padded(head) + _padded(entry.data)
+    return _pad(head) + _pad(entry.data)
 
 
-def _padded(data: bytes) -> bytes:
+def _pad(data: bytes) -> bytes:
     return data + bytes(-len(data) % ALIGN)

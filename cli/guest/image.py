@@ -27,12 +27,12 @@ from core.errors import Refused, failure_reason
 HERE = Path(__file__).parent
 CACHE = Path("~/.cache/ringstack/guest")
 DISK_MIB = 64
-KEPT_MIB = 15  # Size of the persistent second partition.
+PERSISTENT_MIB = 15  # Size of the persistent second partition.
 MIB = 1 << 20
 SECTOR = 512
 FIRST_SECTOR = 2048
 FAT32_LBA, LINUX = 0x0C, 0x83
-KEPT_UUID = "52494e47-0000-4000-8000-000000000002"
+PERSISTENT_UUID = "52494e47-0000-4000-8000-000000000002"
 LABEL = "GUEST"
 MODULES = (
     *("virtio_pci", "virtio_blk", "virtio_net", "virtio_scsi", "sd_mod", "virtio_rng"),
@@ -64,27 +64,27 @@ DIRECTORIES = (
 )
 
 
-def missing() -> list[str]:
+def missing_packages() -> list[str]:
     """Return the missing Debian packages that the build needs."""
     return sorted({package for path, package in PACKAGES.items() if not Path(path).exists()})
 
 
 def install_tools() -> None:
     """Install missing build packages if running as root on Debian, or raise Refused."""
-    if not (package_names := missing()):
+    if not (package_names := missing_packages()):
         return
     if os.geteuid() == 0 and shutil.which("apt-get"):
         run("apt-get", "update", "-qq")
         run("apt-get", "install", "-y", "-qq", "--no-install-recommends", *package_names)
 
 
-def image() -> Path:
+def ensure_image() -> Path:
     """Return the path of the guest image, building it if it is not cached.
 
     Raises:
         Refused: Build tools are missing. The message lists the packages to install.
     """
-    if package_names := missing():
+    if package_names := missing_packages():
         raise Refused(
             "NoTools", f"to build the guest image, run: apt-get install {' '.join(package_names)}"
         )
@@ -125,12 +125,12 @@ def build(kernel: Path, scratch: Path) -> Path:
     version = next((root / "lib" / "modules").iterdir()).name
     run("depmod", "-b", root, version)
     initramfs = scratch / "initrd.gz"
-    entries = [*system(), *modules(root, version)]
+    entries = [*system_entries(), *module_entries(root, version)]
     initramfs.write_bytes(gzip.compress(archive(entries), 9, mtime=0))
-    return disk(root / "boot" / f"vmlinuz-{version}", initramfs, scratch)
+    return build_disk(root / "boot" / f"vmlinuz-{version}", initramfs, scratch)
 
 
-def system() -> list[Entry]:
+def system_entries() -> list[Entry]:
     """Return all initramfs entries except the kernel modules."""
     busybox = Path("/bin/busybox").read_bytes()
     names = run("/bin/busybox", "--list").split()
@@ -178,7 +178,7 @@ def with_libraries(*programs: str) -> list[Entry]:
     ]
 
 
-def modules(root: Path, version: str) -> list[Entry]:
+def module_entries(root: Path, version: str) -> list[Entry]:
     """Return entries for the guest's kernel modules and dependencies, uncompressed."""
     paths: set[Path] = set()
     for name in MODULES:
@@ -207,14 +207,14 @@ def modules(root: Path, version: str) -> list[Entry]:
     ]
 
 
-def disk(kernel: Path, initramfs: Path, scratch: Path) -> Path:
+def build_disk(kernel: Path, initramfs: Path, scratch: Path) -> Path:
     """Assemble a disk with a syslinux boot partition and an empty data partition."""
     partition, data_partition = scratch / "partition", scratch / "kept"
     with partition.open("wb") as file:
-        file.truncate((DISK_MIB - KEPT_MIB) * MIB - FIRST_SECTOR * SECTOR)
+        file.truncate((DISK_MIB - PERSISTENT_MIB) * MIB - FIRST_SECTOR * SECTOR)
     with data_partition.open("wb") as file:
-        file.truncate(KEPT_MIB * MIB)
-    identity_options = ("-U", KEPT_UUID, "-E", f"hash_seed={KEPT_UUID}", "-L", "kept")
+        file.truncate(PERSISTENT_MIB * MIB)
+    identity_options = ("-U", PERSISTENT_UUID, "-E", f"hash_seed={PERSISTENT_UUID}", "-L", "kept")
     run("mke2fs", "-q", "-t", "ext4", "-O", "^metadata_csum", *identity_options, data_partition)
     run("mkfs.vfat", "-n", LABEL, "-i", "52494e47", "-h", str(FIRST_SECTOR), partition)
     run("syslinux", "--install", partition)
@@ -238,10 +238,10 @@ def disk(kernel: Path, initramfs: Path, scratch: Path) -> Path:
 def boot_sector() -> bytes:
     """Return an MBR with syslinux's code, a boot partition and a data partition."""
     code = Path("/usr/lib/SYSLINUX/mbr.bin").read_bytes()[:440].ljust(440, b"\0")
-    persistent_start = (DISK_MIB - KEPT_MIB) * MIB // SECTOR
+    persistent_start = (DISK_MIB - PERSISTENT_MIB) * MIB // SECTOR
     entries = (
         (0x80, FAT32_LBA, FIRST_SECTOR, persistent_start - FIRST_SECTOR),
-        (0, LINUX, persistent_start, KEPT_MIB * MIB // SECTOR),
+        (0, LINUX, persistent_start, PERSISTENT_MIB * MIB // SECTOR),
     )
     chs_max = b"\xfe\xff\xff"
     table = b"".join(

@@ -75,7 +75,7 @@ class Client(Protocol):
     ) -> AsyncIterator[Download]: ...
 
 
-class _Clock:
+class _TimestampCache:
     """The signature timestamp, formatted at most once a second."""
 
     second = -1
@@ -214,7 +214,7 @@ class S3Client:
         return self._signer.head(
             method,
             path,
-            timestamp=_Clock.timestamp(),
+            timestamp=_TimestampCache.timestamp(),
             payload_hash=payload_hash,
             query=query,
             headers=headers,
@@ -271,18 +271,18 @@ class SwiftClient:
         self._resend = resend
         self._pool = Pool(auth_url)
         self._base = ""
-        self._lines = ""  # The header lines common to all requests.
+        self._common_headers = ""  # The header lines common to all requests.
 
     @classmethod
-    def of(cls, values: Mapping[str, str]) -> Self:
+    def from_variables(cls, values: Mapping[str, str]) -> Self:
         """Create a client from environment variables, as the `swift` command does."""
         client = cls(values["ST_AUTH"], values["ST_USER"], values["ST_KEY"])
         if token := values.get("OS_AUTH_TOKEN"):
-            client._enter(values["OS_STORAGE_URL"], token)
+            client._use_token(values["OS_STORAGE_URL"], token)
         return client
 
     async def __aenter__(self) -> Self:
-        if not self._lines:
+        if not self._common_headers:
             await self.log_in()
         return self
 
@@ -301,14 +301,14 @@ class SwiftClient:
             f"x-auth-user: {self._user}\r\nx-auth-key: {self._key}\r\n\r\n"
         )
         fields = (await self._pool.exchange(head.encode())).expect().fields
-        self._enter(fields["x-storage-url"], fields["x-auth-token"])
+        self._use_token(fields["x-storage-url"], fields["x-auth-token"])
 
-    def _enter(self, storage_url: str, token: str) -> None:
+    def _use_token(self, storage_url: str, token: str) -> None:
         storage = urlsplit(storage_url)
         self._pool.close()
         self._pool = Pool(f"http://{storage.netloc}", resend=self._resend)
         self._base = storage.path
-        self._lines = f" HTTP/1.1\r\nhost: {storage.netloc}\r\nx-auth-token: {token}"
+        self._common_headers = f" HTTP/1.1\r\nhost: {storage.netloc}\r\nx-auth-token: {token}"
 
     async def create_container(self, container: str) -> Response:
         """Create a container."""
@@ -383,7 +383,7 @@ class SwiftClient:
             path += f"/{quote(name)}"
         if query:
             path += f"?{query}"
-        head = f"{method} {path}{self._lines}"
+        head = f"{method} {path}{self._common_headers}"
         if headers:
             head += "".join([f"\r\n{field}: {value}" for field, value in headers.items()])
         return head
@@ -417,7 +417,7 @@ async def _download(pool: Pool, head: bytes) -> AsyncIterator[Download]:
     try:
         yield download
     finally:
-        pool.done(connection)
+        pool.release(connection)
 
 
 async def _all_pages(

@@ -59,9 +59,9 @@ class Connection(asyncio.Protocol):
     def __init__(self) -> None:
         self.parser = ResponseParser()
         self.closed = False
-        self.used = False  # Reused from an earlier request, so the server may have closed it.
+        self.reused = False  # Reused from an earlier request, so the server may have closed it.
         self._transport: asyncio.Transport | None = None
-        self._wake: asyncio.Future[None] | None = None
+        self._waiter: asyncio.Future[None] | None = None
         self._error: Exception | None = None
         self._writable: asyncio.Future[None] | None = None
         self._reading = True
@@ -86,9 +86,9 @@ class Connection(asyncio.Protocol):
             if self._buffered_bytes > BUFFER_BYTES_HIGH and self._reading and self._transport:
                 self._reading = False
                 self._transport.pause_reading()
-            self._awake()
+            self._wake_waiter()
         elif parser.complete or self._error is not None:
-            self._awake()
+            self._wake_waiter()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Signal end of input to the parser and wake all waiting tasks."""
@@ -97,7 +97,7 @@ class Connection(asyncio.Protocol):
             self.parser.eof()
         except BadResponse as error:
             self._error = self._error or exc or error
-        self._awake()
+        self._wake_waiter()
         if self._writable is not None and not self._writable.done():
             self._writable.set_result(None)
 
@@ -117,25 +117,25 @@ class Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _awake(self) -> None:
-        if self._wake is not None and not self._wake.done():
-            self._wake.set_result(None)
+    def _wake_waiter(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
-    async def _progress(self) -> None:
+    async def _wait_for_event(self) -> None:
         """Wait for the next event, or record a timeout error after `TIMEOUT_S`."""
         loop = asyncio.get_running_loop()
-        self._wake = wake = loop.create_future()
+        self._waiter = wake = loop.create_future()
         timer = loop.call_later(TIMEOUT_S, self._expire)
         try:
             await wake
         finally:
             timer.cancel()
-            self._wake = None
+            self._waiter = None
 
     def _expire(self) -> None:
         self._error = Failed("Timeout", f"no progress for {TIMEOUT_S:.0f} s")
         self.close()
-        self._awake()
+        self._wake_waiter()
 
     async def exchange(self, head: bytes, body: Body, *, bodyless: bool) -> Response:
         """Send a request and return the complete response, or raise Failed."""
@@ -143,8 +143,8 @@ class Connection(asyncio.Protocol):
         await self._send(head, body, bodyless=bodyless)
         while not parser.complete:
             if self._error is not None:
-                raise failure(self._error)
-            await self._progress()
+                raise as_failed(self._error)
+            await self._wait_for_event()
         if not parser.keep_alive:
             self.close()
         chunks = parser.pop_chunks()
@@ -159,11 +159,11 @@ class Connection(asyncio.Protocol):
         await self._send(head, body, bodyless=False)
         while not self.parser.has_headers:
             if self._error is not None:
-                raise failure(self._error)
-            await self._progress()
+                raise as_failed(self._error)
+            await self._wait_for_event()
         return Download(self)
 
-    async def next_pieces(self) -> list[bytes]:
+    async def next_chunks(self) -> list[bytes]:
         """Return the next chunks of a streamed body, or [] at its end.
 
         Raises:
@@ -183,8 +183,8 @@ class Connection(asyncio.Protocol):
                     self.close()
                 return []
             if self._error is not None:
-                raise failure(self._error)
-            await self._progress()
+                raise as_failed(self._error)
+            await self._wait_for_event()
 
     async def _send(self, head: bytes, body: Body, *, bodyless: bool) -> None:
         """Write the request, stopping early if the server responds before the body ends."""
@@ -199,7 +199,7 @@ class Connection(asyncio.Protocol):
             return
         self._transport.write(head)
         chunked = b"\r\ntransfer-encoding: chunked\r\n" in head
-        async for chunk in _pieces_of(body):
+        async for chunk in _iter_chunks(body):
             if self.closed or self.parser.started:
                 self.parser.keep_alive = False
                 return
@@ -213,12 +213,12 @@ class Connection(asyncio.Protocol):
             self._transport.write(b"0\r\n\r\n")
 
 
-def failure(error: Exception) -> Failed:
+def as_failed(error: Exception) -> Failed:
     """Convert any connection error to `Failed`."""
     return error if isinstance(error, Failed) else Failed("ConnectionFailed", describe(error))
 
 
-async def _pieces_of(body: AsyncIterator[bytes] | Iterable[bytes]) -> AsyncIterator[bytes]:
+async def _iter_chunks(body: AsyncIterator[bytes] | Iterable[bytes]) -> AsyncIterator[bytes]:
     if isinstance(body, AsyncIterator):
         async for chunk in body:
             if chunk:
@@ -245,7 +245,7 @@ class Download:
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         """Yield the chunks of the body as they arrive."""
-        while chunks := await self._connection.next_pieces():
+        while chunks := await self._connection.next_chunks():
             for chunk in chunks:
                 yield chunk
 
@@ -269,7 +269,7 @@ class Pool:
         try:
             response = await connection.exchange(head, body, bodyless=bodyless)
         except Failed as error:
-            stale = connection.used and not connection.parser.started
+            stale = connection.reused and not connection.parser.started
             if (
                 not self._resend
                 or not stale
@@ -278,7 +278,7 @@ class Pool:
             ):
                 raise
             self._release(connection)
-            connection = await self._fresh()
+            connection = await self._connect()
             response = await connection.exchange(head, body, bodyless=bodyless)
         finally:
             self._release(connection)
@@ -290,14 +290,14 @@ class Pool:
         The caller must release the connection with `done`.
         """
         # A stale connection would be indistinguishable from a failure.
-        connection = await self._fresh()
+        connection = await self._connect()
         try:
             return connection, await connection.open(head, body)
         except BaseException:
-            self.done(connection)
+            self.release(connection)
             raise
 
-    def done(self, connection: Connection) -> None:
+    def release(self, connection: Connection) -> None:
         """Release a connection, closing it if its response is incomplete."""
         self._release(connection)
 
@@ -312,12 +312,12 @@ class Pool:
         while self._free:
             connection = self._free.pop()
             if not connection.closed:
-                connection.used = True
+                connection.reused = True
                 return connection
             self._all.discard(connection)
-        return await self._fresh()
+        return await self._connect()
 
-    async def _fresh(self) -> Connection:
+    async def _connect(self) -> Connection:
         try:
             _, connection = await asyncio.get_running_loop().create_connection(
                 Connection, *self._address

@@ -15,7 +15,7 @@ HEAD_BYTES_MAX = 256 * 1024
 LINE_BYTES_MAX = 4096
 STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([1-5][0-9][0-9])(?: [^\r\n]*)?\Z")
 
-HEAD, COUNTED, CHUNK_SIZE, CHUNK, CHUNK_END, TRAILER, ENDLESS, DONE = range(8)
+HEAD, FIXED_LENGTH, CHUNK_SIZE, CHUNK, CHUNK_END, TRAILER, UNTIL_CLOSE, DONE = range(8)
 
 
 class BadResponse(Exception):
@@ -41,8 +41,8 @@ class ResponseParser:
         self._bodyless = bodyless
         self._state = HEAD
         self._buffer = b""
-        self._left = 0
-        self._pieces: list[bytes] = []
+        self._remaining = 0
+        self._chunks: list[bytes] = []
 
     @property
     def complete(self) -> bool:
@@ -61,27 +61,27 @@ class ResponseParser:
 
     def pop_chunks(self) -> list[bytes]:
         """Return the body chunks received since the last call."""
-        chunks, self._pieces = self._pieces, []
+        chunks, self._chunks = self._chunks, []
         return chunks
 
     def feed(self, data: bytes) -> None:
         """Parse received bytes, or raise BadResponse."""
         while data:
             state = self._state
-            if state == COUNTED:
-                if len(data) > self._left:
+            if state == FIXED_LENGTH:
+                if len(data) > self._remaining:
                     raise BadResponse("bytes follow the end of the response")
-                self._left -= len(data)
-                self._piece(data)
-                if not self._left:
+                self._remaining -= len(data)
+                self._append_body(data)
+                if not self._remaining:
                     self._state = DONE
                 return
             if state == HEAD:
                 data = self._parse_head(data)
             elif state == CHUNK:
                 data = self._parse_chunk(data)
-            elif state == ENDLESS:
-                self._piece(data)
+            elif state == UNTIL_CLOSE:
+                self._append_body(data)
                 return
             elif state == DONE:
                 raise BadResponse("bytes follow the end of the response")
@@ -91,14 +91,14 @@ class ResponseParser:
     def eof(self) -> None:
         """Handle the end of the connection, raising BadResponse if it cuts a response."""
         self.keep_alive = False
-        if self._state == ENDLESS:
+        if self._state == UNTIL_CLOSE:
             self._state = DONE
         elif self._state != DONE:
             raise BadResponse("the server closed the connection in the middle of a response")
 
-    def _piece(self, data: bytes) -> None:
+    def _append_body(self, data: bytes) -> None:
         self.body_bytes += len(data)
-        self._pieces.append(data)
+        self._chunks.append(data)
 
     def _parse_head(self, data: bytes) -> bytes:
         if self._buffer:
@@ -137,16 +137,16 @@ class ResponseParser:
                 raise BadResponse("ambiguous framing")
             self._state = CHUNK_SIZE
         elif length is None:
-            self._state = ENDLESS
+            self._state = UNTIL_CLOSE
         else:
-            self._left = self.length or 0
-            self._state = COUNTED if self._left else DONE
+            self._remaining = self.length or 0
+            self._state = FIXED_LENGTH if self._remaining else DONE
 
     def _parse_chunk(self, data: bytes) -> bytes:
-        piece = data[: self._left]
-        self._left -= len(piece)
-        self._piece(piece)
-        if not self._left:
+        piece = data[: self._remaining]
+        self._remaining -= len(piece)
+        self._append_body(piece)
+        if not self._remaining:
             self._state = CHUNK_END
         return data[len(piece) :]
 
@@ -171,8 +171,8 @@ class ResponseParser:
             digits = line.partition(b";")[0].strip()
             if not digits or len(digits) > 15 or digits.translate(None, b"0123456789abcdefABCDEF"):
                 raise BadResponse("a chunk's size is not a number")
-            self._left = int(digits, 16)
-            self._state = CHUNK if self._left else TRAILER
+            self._remaining = int(digits, 16)
+            self._state = CHUNK if self._remaining else TRAILER
         elif not line:
             self._state = DONE
 

@@ -20,15 +20,20 @@ from core.auth import keyring
 from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv
-from proxy.encryption.envelope import DEFAULT
-from proxy.encryption.master_keys import CLUSTER_KEY_VERSIONS_MAX, FileMasters, NamedKey, StoredKeys
+from proxy.encryption.envelope import DEFAULT_KEY_NAME
+from proxy.encryption.master_keys import (
+    CLUSTER_KEY_VERSIONS_MAX,
+    FileMasterKeys,
+    NamedKey,
+    StoredKeys,
+)
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 
 T = TypeVar("T")
 
 
-class Row(NamedTuple):
+class KeyRow(NamedTuple):
     """The listed attributes of a key, which never include key material."""
 
     name: str
@@ -53,20 +58,20 @@ def create(data: Path, name: str) -> None:
 
 @encryption_key.command()
 @data_option
-@click.argument("name", default=DEFAULT)
+@click.argument("name", default=DEFAULT_KEY_NAME)
 def rotate(data: Path, name: str) -> None:
     """Rotate key NAME, or the default master key if NAME is omitted.
 
     New objects use the new key version. Existing objects stay readable.
     """
-    if name != DEFAULT:
+    if name != DEFAULT_KEY_NAME:
         rotated_key = _with_stored_keys(data, lambda keys: keys.rotate(name))
         click.echo(f"key {name} has {len(rotated_key.versions)} versions now")
         return
     installation = Installation(data)
     require_primary_for_keys(installation)
     # Raises if the cloud has never started and so has no key.
-    FileMasters(installation.object_keys).current()
+    FileMasterKeys(installation.object_keys).current()
     number = keyring.rotate(installation.object_keys, RealEnv(), CLUSTER_KEY_VERSIONS_MAX)
     click.echo(
         f"version {number} of the default master key is now active; older versions are retained"
@@ -105,26 +110,29 @@ def show(data: Path, *, as_json: bool) -> None:
         click.echo(f"{row.name:<32} {row.versions:>4} versions  {state:<8}  {row.created}")
 
 
-def _default_key_rows(installation: Installation) -> list[Row]:
+def _default_key_rows(installation: Installation) -> list[KeyRow]:
     """Return the row for the cloud's default key, not counting the staged version."""
-    files = keyring.numbered(installation.object_keys)
+    files = keyring.key_paths(installation.object_keys)
     if len(files) < 2:
         return []
     created_s = files[max(files)].stat().st_mtime
-    return [Row(DEFAULT, len(files) - 1, enabled=True, created=_time(created_s))]
+    return [KeyRow(DEFAULT_KEY_NAME, len(files) - 1, enabled=True, created=_format_time(created_s))]
 
 
-async def _named_key_rows(keys: StoredKeys) -> list[Row]:
+async def _named_key_rows(keys: StoredKeys) -> list[KeyRow]:
     return [_row(name, await keys.get(name)) for name in await keys.names()]
 
 
-def _row(name: str, named_key: NamedKey) -> Row:
-    return Row(
-        name, len(named_key.versions), named_key.enabled, _time(named_key.rotated_us / 1_000_000)
+def _row(name: str, named_key: NamedKey) -> KeyRow:
+    return KeyRow(
+        name,
+        len(named_key.versions),
+        named_key.enabled,
+        _format_time(named_key.rotated_us / 1_000_000),
     )
 
 
-def _time(seconds: float) -> str:
+def _format_time(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")
 
 
@@ -133,7 +141,7 @@ def _with_stored_keys(data: Path, action: Callable[[StoredKeys], Coroutine[Any, 
     installation = Installation(data)
 
     async def on_cluster(cluster: Cluster) -> list[T]:
-        masters = FileMasters(installation.object_keys)
+        masters = FileMasterKeys(installation.object_keys)
         return [await action(StoredKeys(ClusterStore(cluster), cluster.env, masters))]
 
     results = query_cluster(installation, on_cluster)

@@ -31,17 +31,17 @@ from cli.api_client import OpenStack
 from cli.options import credentials_option, json_option
 from core.api.client import Client, Reply
 from core.errors import Conflict, NotFound, Refused, Unavailable, describe
-from core.installation import Installation, host_of, near_url
-from imaged.formats.detect import CONVERTED, detect, rejection_reason
+from core.installation import Installation, host_of, local_url
+from imaged.formats.detect import CONVERTIBLE_FORMATS, detect, rejection_reason
 from imaged.formats.finding import Finding
-from imaged.simplestreams import Disk, disks, parse_document, product_files, root_of
+from imaged.simplestreams import Disk, find_disks, parse_document, product_files, root_of
 
-PIECE_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 DOCUMENT_BYTES_MAX = 256 << 20
 TIMEOUT_S = 60.0
-READY_S = 3600.0
-LOOK_S = 0.3
-RAW = frozenset({"raw", "gpt", "tar"})
+CONVERSION_TIMEOUT_S = 3600.0
+POLL_INTERVAL_S = 0.3
+RAW_FORMATS = frozenset({"raw", "gpt", "tar"})
 
 Advance = Callable[[int], None]
 
@@ -86,14 +86,14 @@ def import_(
     The disk format is detected automatically. Formats other than raw are converted immediately,
     so that volumes can be created from the image.
     """
-    attributes = {"visibility": visibility, **dict(map(pair, properties))}
+    attributes = {"visibility": visibility, **dict(map(parse_property, properties))}
     installation = Installation(data)
     installation.config()
     console = Console(stderr=True)
     scratch = installation.data / "scratch"
     scratch.mkdir(mode=0o700, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=scratch) as directory:
-        local_source = located(source, product, Path(directory), console)
+        local_source = resolve_source(source, product, Path(directory), console)
         attributes |= {"name": name or local_source.name, "container_format": "bare"}
         attributes["disk_format"] = format_of(local_source.path)
         created = asyncio.run(
@@ -107,7 +107,7 @@ def import_(
         )
 
 
-def pair(text: str) -> tuple[str, str]:
+def parse_property(text: str) -> tuple[str, str]:
     """Split a `NAME=VALUE` argument."""
     name, equals, value = text.partition("=")
     if not equals or not name:
@@ -116,7 +116,7 @@ def pair(text: str) -> tuple[str, str]:
 
 
 @contextmanager
-def bar(console: Console, title: str, total: int | None) -> Iterator[Advance]:
+def progress_bar(console: Console, title: str, total: int | None) -> Iterator[Advance]:
     """Show a progress bar on a terminal, or print a single line otherwise."""
     if not console.is_terminal:
         console.print(f"{title} ({'?' if total is None else total} bytes)", highlight=False)
@@ -131,7 +131,7 @@ def bar(console: Console, title: str, total: int | None) -> Iterator[Advance]:
 # -- Image sources --------------------------------------------------------------------------------
 
 
-def located(source: str, product: str | None, directory: Path, console: Console) -> Source:
+def resolve_source(source: str, product: str | None, directory: Path, console: Console) -> Source:
     """Resolve a source argument to a local file, downloading it if necessary.
 
     Raises:
@@ -147,32 +147,34 @@ def located(source: str, product: str | None, directory: Path, console: Console)
             return Source(path, path.stem)
         source = path.absolute().as_uri()
     if urlsplit(source).path.endswith(".json"):
-        return streamed(source, product, directory, console)
+        return download_from_index(source, product, directory, console)
     path = directory / "disk"
-    fetch(source, path, console)
+    download(source, path, console)
     return Source(path, Path(urlsplit(source).path).stem or "image")
 
 
-def streamed(url: str, product: str | None, directory: Path, console: Console) -> Source:
+def download_from_index(url: str, product: str | None, directory: Path, console: Console) -> Source:
     """Download the newest disk of the one matching product in a Simple Streams index."""
-    body = parse_document(read(url))
+    body = parse_document(read_document(url))
     root = root_of(url)
     product_lists = [body]
     if "index" in body:
-        product_lists = [parse_document(read(urljoin(root, path))) for path in product_files(body)]
-    matches = [disk for products in product_lists for disk in disks(products, product or "*")]
+        product_lists = [
+            parse_document(read_document(urljoin(root, path))) for path in product_files(body)
+        ]
+    matches = [disk for products in product_lists for disk in find_disks(products, product or "*")]
     if len(matches) != 1:
         listing = "\n".join(f"  {disk.product}  {disk.title}" for disk in matches[:40])
         problem = "no product matches" if not matches else "choose one with --product"
         raise Refused("Product", f"{problem}{':' if listing else ''}\n{listing}".rstrip())
     disk = matches[0]
     path = directory / "disk"
-    digest = fetch(urljoin(root, disk.path), path, console)
-    check(disk, path, digest)
+    digest = download(urljoin(root, disk.path), path, console)
+    verify_download(disk, path, digest)
     return Source(path, f"{disk.title} {disk.version}")
 
 
-def check(disk: Disk, path: Path, digest: str) -> None:
+def verify_download(disk: Disk, path: Path, digest: str) -> None:
     """Raise Refused if a download differs from its published hash or size."""
     if disk.sha256 and digest != disk.sha256:
         raise Refused("BadHash", f"{disk.path} does not match the checksum in the index")
@@ -180,15 +182,15 @@ def check(disk: Disk, path: Path, digest: str) -> None:
         raise Refused("BadSize", f"{disk.path} does not match the size in the index")
 
 
-def read(url: str) -> bytes:
+def read_document(url: str) -> bytes:
     """Download a small document into memory."""
-    with opened(url) as response:
+    with open_url(url) as response:
         raw: bytes = response.read(DOCUMENT_BYTES_MAX)
     return raw
 
 
 @contextmanager
-def opened(url: str) -> Iterator[Any]:
+def open_url(url: str) -> Iterator[Any]:
     """Open a URL for reading, and convert network errors to Unavailable."""
     try:
         with urllib.request.urlopen(url, timeout=TIMEOUT_S) as response:  # noqa: S310 - an operator's URL
@@ -197,14 +199,14 @@ def opened(url: str) -> Iterator[Any]:
         raise Unavailable("NoAnswer", f"{url}: {describe(error)}") from None
 
 
-def fetch(url: str, path: Path, console: Console) -> str:
+def download(url: str, path: Path, console: Console) -> str:
     """Download a URL to a file and return its SHA-256 digest."""
     digest = hashlib.sha256()
-    with opened(url) as response, path.open("wb") as target:
+    with open_url(url) as response, path.open("wb") as target:
         length = response.headers.get("Content-Length")
         total = int(length) if length and length.isdigit() else None
-        with bar(console, "downloading", total) as advance:
-            while chunk := response.read(PIECE_BYTES):
+        with progress_bar(console, "downloading", total) as advance:
+            while chunk := response.read(CHUNK_BYTES):
                 digest.update(chunk)
                 target.write(chunk)
                 advance(len(chunk))
@@ -215,15 +217,15 @@ def fetch(url: str, path: Path, console: Console) -> str:
 
 def format_of(path: Path) -> str:
     """Return a file's `disk_format`, or raise Refused if the file is unsafe to import."""
-    finding = inspected(path)
-    name = "raw" if finding.format in RAW else finding.format
+    finding = inspect_file(path)
+    name = "raw" if finding.format in RAW_FORMATS else finding.format
     reason = rejection_reason(name, "bare", finding)
     if reason is not None:
         raise Refused("Hostile", f"{path.name} was rejected: {reason}")
     return name
 
 
-def inspected(path: Path) -> Finding:
+def inspect_file(path: Path) -> Finding:
     """Inspect a file with the image service's format parsers."""
     parser = detect(path.stat().st_size)
     with path.open("rb") as file:
@@ -246,8 +248,8 @@ class ImageClient:
     def __init__(self, installation: Installation) -> None:
         config = installation.config()
         self._cloud = OpenStack(installation)
-        self._place = (host_of(config).strip("[]"), config.api_port)
-        self._client = Client(near_url(config, config.api_port))
+        self._address = (host_of(config).strip("[]"), config.api_port)
+        self._client = Client(local_url(config, config.api_port))
 
     async def create_image(
         self, attributes: dict[str, str], path: Path, console: Console
@@ -257,9 +259,9 @@ class ImageClient:
         token = self._cloud.token
         created = checked_body(await self._call(token, "POST", "/v2/images", attributes))
         try:
-            self._send(token, created["id"], path, console)
-            if created["disk_format"] in CONVERTED:
-                await self._prepare(token, created["id"], console)
+            self._upload(token, created["id"], path, console)
+            if created["disk_format"] in CONVERTIBLE_FORMATS:
+                await self._convert(token, created["id"], console)
         except BaseException:
             await self._call(token, "DELETE", f"/v2/images/{created['id']}")
             raise
@@ -269,10 +271,10 @@ class ImageClient:
         headers = {"X-Auth-Token": token, "Accept": "application/json"}
         return await self._client.call(method, f"/image{path}", body, headers=headers)
 
-    def _send(self, token: str, image_id: str, path: Path, console: Console) -> None:
+    def _upload(self, token: str, image_id: str, path: Path, console: Console) -> None:
         size = path.stat().st_size
-        connection = http.client.HTTPConnection(*self._place, timeout=TIMEOUT_S)
-        with path.open("rb") as file, bar(console, "storing", size) as advance:
+        connection = http.client.HTTPConnection(*self._address, timeout=TIMEOUT_S)
+        with path.open("rb") as file, progress_bar(console, "storing", size) as advance:
             connection.putrequest("PUT", f"/image/v2/images/{image_id}/file")
             for name, value in (
                 ("X-Auth-Token", token),
@@ -283,7 +285,7 @@ class ImageClient:
                 connection.putheader(name, value)
             connection.endheaders()
             try:
-                while chunk := file.read(PIECE_BYTES):
+                while chunk := file.read(CHUNK_BYTES):
                     connection.send(chunk)
                     advance(len(chunk))
                 response = connection.getresponse()
@@ -296,7 +298,7 @@ class ImageClient:
         if response.status != 204:
             checked_body(Reply(response.status, {}, raw))
 
-    async def _prepare(self, token: str, image_id: str, console: Console) -> None:
+    async def _convert(self, token: str, image_id: str, console: Console) -> None:
         """Request conversion to the form that volumes are created from, and wait for it.
 
         The image is kept even if the conversion fails.
@@ -311,9 +313,9 @@ class ImageClient:
             return
         console.print("converting", highlight=False)
         state = "wanted"
-        while state == "wanted" and time.monotonic() - started < READY_S:
+        while state == "wanted" and time.monotonic() - started < CONVERSION_TIMEOUT_S:
             state = checked_body(await self._call(token, "POST", path))["boot_form"]
-            await asyncio.sleep(LOOK_S if state == "wanted" else 0)
+            await asyncio.sleep(POLL_INTERVAL_S if state == "wanted" else 0)
         if state != "ready":
             console.print("the image cannot be converted, so volumes cannot be created from it")
 
@@ -324,4 +326,6 @@ def checked_body(reply: Reply) -> dict[str, Any]:
     if reply.status < 300:
         return body
     error_class = Conflict if reply.status == 409 else Refused
-    raise error_class("Image", str(body.get("message", f"the image service returned HTTP {reply.status}")))
+    raise error_class(
+        "Image", str(body.get("message", f"the image service returned HTTP {reply.status}"))
+    )

@@ -9,14 +9,14 @@ import click
 
 from cli.cluster.rebalance import query_cluster
 from cli.options import data_option
-from computed.agent.outbox import METERS, last_acknowledged
+from computed.agent.outbox import OUTBOX_DIR, last_acknowledged
 from computed.agent.paths import DIRECTORY
 from core.errors import Conflict, NotFound, Refused
 from core.installation import Installation
 from core.real import RealEnv
 from meterd.collection.chain import Chain, Finding
 from meterd.collection.settings import FILE, dump_settings, load
-from meterd.metrics.times import instant_ns, instant_text
+from meterd.metrics.times import format_timestamp, parse_timestamp
 from meterd.store.batches import RingBatches
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
@@ -51,14 +51,16 @@ def verify(data: Path, *, node: str | None, since: str | None) -> None:
     """Verify that each node's samples are complete, in order and match their signatures."""
     installation = Installation(data)
     try:
-        since_us = 0 if since is None else instant_ns(since, RealEnv().wall_us() * 1000) // 1000
+        since_us = (
+            0 if since is None else parse_timestamp(since, RealEnv().wall_us() * 1000) // 1000
+        )
     except ValueError:
         raise Refused(
             "BadTime", f"{since!r} is not a valid time: use a value such as 2026-12-01"
         ) from None
     # Read this first, so that batches sent during the check are not reported as missing.
-    last_acked = last_acknowledged(installation.data / DIRECTORY / METERS)
-    results = query_cluster(installation, lambda cluster: _verified(cluster, node, since_us))
+    last_acked = last_acknowledged(installation.data / DIRECTORY / OUTBOX_DIR)
+    results = query_cluster(installation, lambda cluster: _verify_batches(cluster, node, since_us))
     if results is None:
         raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
     if not results and node is not None:
@@ -68,14 +70,16 @@ def verify(data: Path, *, node: str | None, since: str | None) -> None:
     local_node = installation.config().node
     is_good = True
     for host, (chain, chain_findings) in results.items():
-        end_findings = chain.end(last_acked) if host == local_node and last_acked is not None else ()
+        end_findings = (
+            chain.end(last_acked) if host == local_node and last_acked is not None else ()
+        )
         findings = [*chain_findings, *end_findings]
         is_good = is_good and not findings
         _print_host_result(host, chain, findings)
     sys.exit(not is_good)
 
 
-async def _verified(
+async def _verify_batches(
     cluster: Cluster, node: str | None, since_us: int
 ) -> dict[str, tuple[Chain, list[Finding]]]:
     """Verify the signed batches, and return each host's chain and findings."""
@@ -91,7 +95,7 @@ async def _verified(
 
 
 def _print_host_result(host: str, chain: Chain, findings: list[Finding]) -> None:
-    until = "" if chain.last is None else f" until {instant_text(chain.last.taken_us)}"
+    until = "" if chain.last is None else f" until {format_timestamp(chain.last.taken_us)}"
     state = f"{len(findings)} problems" if findings else "whole"
     click.echo(f"{host}: {chain.count} batches{until}, {state}; key {chain.key.hex() or 'unknown'}")
     for finding in findings[:SHOWN_MAX]:

@@ -24,7 +24,7 @@ def token_key() -> None:
 @click.option(
     "--keep",
     type=click.IntRange(3, 100),
-    default=keyring.KEPT,
+    default=keyring.KEYS_MAX,
     show_default=True,
     help="Number of keys to retain, including the staged key.",
 )
@@ -37,7 +37,9 @@ def rotate(data: Path, *, keep: int) -> None:
     installation = Installation(data)
     require_primary_for_keys(installation)
     primary = keyring.rotate(installation.keys, RealEnv(), keep)
-    click.echo(f"key {primary} now encrypts tokens; {len(rows(installation))} keys are retained")
+    click.echo(
+        f"key {primary} now encrypts tokens; {len(describe_keys(installation))} keys are retained"
+    )
 
 
 def require_primary_for_keys(installation: Installation) -> None:
@@ -57,7 +59,7 @@ def require_primary_for_keys(installation: Installation) -> None:
 @json_option
 def show(data: Path, *, as_json: bool) -> None:
     """List the token keys and their roles."""
-    key_rows = rows(Installation(data))
+    key_rows = describe_keys(Installation(data))
     if as_json:
         click.echo(json.dumps(key_rows, indent=2))
         return
@@ -65,9 +67,9 @@ def show(data: Path, *, as_json: bool) -> None:
         click.echo(f"{row['number']:>6}  {row['role']:<10} {row['made']}")
 
 
-def rows(installation: Installation) -> list[dict[str, object]]:
+def describe_keys(installation: Installation) -> list[dict[str, object]]:
     """Return the number, role and creation time of each key, without key material."""
-    numbers = keyring.numbered(installation.keys)
+    numbers = keyring.key_paths(installation.keys)
     primary = max(numbers, default=0)
     return [
         {

@@ -31,7 +31,7 @@ COLUMNS = (
     *("seconds", "unit", "price", "cost"),
 )
 # Leading characters that make a spreadsheet treat a cell as a formula.
-FORMULAS = ("=", "+", "-", "@", "\t", "\r")
+FORMULA_PREFIXES = ("=", "+", "-", "@", "\t", "\r")
 
 
 @click.command()
@@ -45,22 +45,22 @@ def usage(data: Path, *, month: str | None, project: str | None, as_csv: bool, f
     if as_csv and focus:
         raise click.UsageError("--csv and --focus are mutually exclusive")
     installation = Installation(data)
-    start, end = month_of(month or f"{dt.datetime.now(dt.UTC):%Y-%m}")
+    start, end = parse_month(month or f"{dt.datetime.now(dt.UTC):%Y-%m}")
     report = asyncio.run(_fetch_usage(installation, start, end, project))
     items, currency = report["usage"], report["currency"] or ""
     if focus:
         period = start.isoformat(), end.isoformat()
         region = installation.config().region
-        write(
+        write_csv(
             [focus_row(charge, currency=currency, period=period, region=region) for charge in items]
         )
     elif as_csv:
-        write([row_of(charge, currency) for charge in items], [*COLUMNS, "currency"])
+        write_csv([row_of(charge, currency) for charge in items], [*COLUMNS, "currency"])
     else:
         Console().print(_table(items, currency, f"{start:%B %Y}"))
 
 
-def month_of(text: str) -> tuple[dt.datetime, dt.datetime]:
+def parse_month(text: str) -> tuple[dt.datetime, dt.datetime]:
     """Return the start of a YYYY-MM month and of the next month, in UTC.
 
     Raises:
@@ -115,16 +115,16 @@ def row_of(charge: Mapping[str, Any], currency: str) -> dict[str, Any]:
     return {**fields, "quantity": f"{quantity_of(charge):f}", "currency": currency}
 
 
-def write(items: Sequence[Mapping[str, Any]], columns: Sequence[str] = ()) -> None:
+def write_csv(items: Sequence[Mapping[str, Any]], columns: Sequence[str] = ()) -> None:
     """Write CSV to standard output, escaping values that look like formulas."""
     writer = csv.DictWriter(sys.stdout, columns or (list(items[0]) if items else []))
     writer.writeheader()
     for charge in items:
-        writer.writerow({name: _plain(value) for name, value in charge.items()})
+        writer.writerow({name: _escape_formula(value) for name, value in charge.items()})
 
 
-def _plain(value: Any) -> Any:
-    return f"'{value}" if isinstance(value, str) and value.startswith(FORMULAS) else value
+def _escape_formula(value: Any) -> Any:
+    return f"'{value}" if isinstance(value, str) and value.startswith(FORMULA_PREFIXES) else value
 
 
 def _table(items: Sequence[Mapping[str, Any]], currency: str, title: str) -> Table:

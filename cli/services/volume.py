@@ -28,22 +28,24 @@ import msgspec
 
 from blockd.agent.rpc import DaemonExports
 from blockd.contract import Limits
-from blockd.nbd.export import secret_of
+from blockd.nbd.export import derive_secret
 from cli.cluster.ring_view import format_bytes
 from cli.options import data_option, json_option
 from cli.services.volume_attachment import (
-    Attached,
+    LocalAttachment,
     check_root,
     check_tools,
-    clear,
     create_device,
     devices_of,
     is_alive,
     list_attachments,
-    mounted,
+    remove_device,
     save_attachment,
     state_path,
     uri_of,
+)
+from cli.services.volume_attachment import (
+    mounted_on as mounted,
 )
 from core.api.client import Reply
 from core.auth.keyring import Keyring
@@ -54,7 +56,7 @@ from core.real import RealEnv, write_durably
 from core.rpc.service_client import ServiceLink
 
 MICROVERSION = "volume 3.54"
-CREATE_S = 30.0
+CREATE_TIMEOUT_S = 30.0
 SOCKET_BYTES_MAX = 107  # Size of sun_path on Linux, excluding the terminating NUL.
 T = TypeVar("T")
 
@@ -100,7 +102,9 @@ def export(
 ) -> None:
     """Export volume NAME (or ID) and print its NBD address, for qemu-img or nbdcopy."""
     installation = Installation(data)
-    attachment = connect(installation, name, read_only=read_only, snapshot=snapshot, at=at)
+    attachment = ensure_attachment(
+        installation, name, read_only=read_only, snapshot=snapshot, at=at
+    )
     uri = tls_uri_of(installation, attachment) if tls else uri_of(attachment)
     click.echo(json.dumps({**msgspec.to_builtins(attachment), "uri": uri}) if as_json else uri)
 
@@ -120,9 +124,11 @@ def attach(
     check_root()
     check_tools()
     existing_ids = {existing.attachment_id for existing in list_attachments(installation)}
-    attachment = connect(installation, name, read_only=read_only, snapshot=snapshot, at=at)
+    attachment = ensure_attachment(
+        installation, name, read_only=read_only, snapshot=snapshot, at=at
+    )
     if not is_alive(installation, attachment):
-        clear(installation, attachment)
+        remove_device(installation, attachment)
         try:
             create_device(installation, attachment, read_only=read_only or bool(snapshot or at))
         except RingstackError:
@@ -166,7 +172,7 @@ def detach(data: Path, name: str) -> None:
 @json_option
 def exports(data: Path, *, as_json: bool) -> None:
     """List the exports of this machine's block daemon."""
-    rows = run(Installation(data), lambda api: api.daemon.rows())
+    rows = run_with_client(Installation(data), lambda api: api.daemon.rows())
     if as_json:
         click.echo(json.dumps([msgspec.to_builtins(row) for row in rows]))
         return
@@ -242,7 +248,7 @@ class VolumeClient:
         body = {"volume": {"name": name, "size": size}}
         created = checked_body(await self._call("POST", "/volumes", body))["volume"]
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + CREATE_S
+        deadline = loop.time() + CREATE_TIMEOUT_S
         row = await self.find(created["id"])
         while row["status"] == "creating" and loop.time() < deadline:
             await asyncio.sleep(0.05)
@@ -255,7 +261,7 @@ class VolumeClient:
         row = await self.find(name)
         checked_body(await self._call("DELETE", f"/volumes/{row['id']}"))
 
-    async def attach(self, row: dict[str, Any], *, read_only: bool) -> Attached:
+    async def attach(self, row: dict[str, Any], *, read_only: bool) -> LocalAttachment:
         """Attach a volume to this machine through the API."""
         connector = {"host": self.node, "platform": os.uname().machine, "os_type": "linux"}
         request = {
@@ -278,7 +284,7 @@ class VolumeClient:
         except RingstackError:
             await self._call("DELETE", f"/attachments/{attachment['id']}")
             raise
-        return Attached(
+        return LocalAttachment(
             row["id"],
             row["name"] or row["id"],
             attachment["id"],
@@ -289,7 +295,9 @@ class VolumeClient:
             read_only=read_only,
         )
 
-    async def view(self, row: dict[str, Any], snapshot: str | None, time_us: int) -> Attached:
+    async def open_view(
+        self, row: dict[str, Any], snapshot: str | None, time_us: int
+    ) -> LocalAttachment:
         """Export a read-only view of a snapshot or past time, without an attachment."""
         name = f"view-{snapshot or time_us}"[:64]
         kind, resource_id = ("volume", row["id"]) if snapshot is None else ("snapshot", snapshot)
@@ -306,7 +314,7 @@ class VolumeClient:
             snapshot_id=resource.get("ringstack:engine_snapshot_id") or "",
             time_us=time_us,
         )
-        return Attached(
+        return LocalAttachment(
             row["id"],
             name,
             name,
@@ -318,7 +326,7 @@ class VolumeClient:
             view=True,
         )
 
-    async def release(self, attachment: Attached) -> None:
+    async def release(self, attachment: LocalAttachment) -> None:
         """Delete an attachment or close a view. It is not an error if it is already gone."""
         if attachment.view:
             await self.daemon.close(attachment.attachment_id)
@@ -341,7 +349,9 @@ def checked_body(reply: Reply) -> Any:
     raise Refused("BlockStorage", text)
 
 
-def run(installation: Installation, action: Callable[[VolumeClient], Awaitable[T]]) -> T:
+def run_with_client(
+    installation: Installation, action: Callable[[VolumeClient], Awaitable[T]]
+) -> T:
     """Run `action` with clients for the API and the block daemon, and return its result."""
 
     async def body() -> T:
@@ -355,10 +365,10 @@ def run(installation: Installation, action: Callable[[VolumeClient], Awaitable[T
     return asyncio.run(body())
 
 
-def end_attachment(installation: Installation, attachment: Attached) -> None:
+def end_attachment(installation: Installation, attachment: LocalAttachment) -> None:
     """End an attachment or view, and remove its local device and state files."""
-    clear(installation, attachment)
-    run(installation, lambda client: client.release(attachment))
+    remove_device(installation, attachment)
+    run_with_client(installation, lambda client: client.release(attachment))
     state_path(installation, attachment).unlink(missing_ok=True)
     state_path(installation, attachment).with_suffix(".psk").unlink(missing_ok=True)
 
@@ -366,37 +376,37 @@ def end_attachment(installation: Installation, attachment: Attached) -> None:
 @contextmanager
 def scratch_volume(installation: Installation, name: str, size: int) -> Iterator[None]:
     """Create a temporary volume of `size` GiB and delete it on exit."""
-    run(installation, lambda client: client.create(name, size))
+    run_with_client(installation, lambda client: client.create(name, size))
     try:
         yield
     finally:
-        run(installation, lambda client: client.delete(name))
+        run_with_client(installation, lambda client: client.delete(name))
 
 
-def connect(
+def ensure_attachment(
     installation: Installation, name: str, *, read_only: bool, snapshot: str | None, at: str | None
-) -> Attached:
+) -> LocalAttachment:
     """Return this machine's attachment of a volume, creating it if necessary."""
     view = snapshot is not None or at is not None
-    if not view and (existing := attached(installation, name)) is not None:
+    if not view and (existing := find_attachment(installation, name)) is not None:
         if existing.read_only != read_only:
             mode = "read-only" if existing.read_only else "read-write"
             raise Conflict("Attached", f"{name} is attached {mode}: detach it first")
         return existing
 
-    async def work(client: VolumeClient) -> Attached:
+    async def work(client: VolumeClient) -> LocalAttachment:
         row = await client.find(name)
         if view:
-            return await client.view(row, snapshot, 0 if at is None else time_of(at))
+            return await client.open_view(row, snapshot, 0 if at is None else parse_time_us(at))
         return await client.attach(row, read_only=read_only)
 
-    attachment = run(installation, work)
+    attachment = run_with_client(installation, work)
     try:
         if not attachment.socket:
             raise Unavailable("NoSocket", "the volume is served on another machine")
         save_attachment(installation, attachment)
     except BaseException:  # An unrecorded attachment could never be detached by this command.
-        run(installation, lambda client: client.release(attachment))
+        run_with_client(installation, lambda client: client.release(attachment))
         raise
     if len(attachment.socket.encode()) > SOCKET_BYTES_MAX:
         click.echo(
@@ -409,7 +419,7 @@ def connect(
     return attachment
 
 
-def attached(installation: Installation, name: str) -> Attached | None:
+def find_attachment(installation: Installation, name: str) -> LocalAttachment | None:
     """Return the local attachment of the volume that currently has this name or ID.
 
     Names can change and be reused, so the API resolves them. Raises the same errors as
@@ -422,13 +432,15 @@ def attached(installation: Installation, name: str) -> Attached | None:
     }
     if not by_volume_id or name in by_volume_id:
         return by_volume_id.get(name)
-    return by_volume_id.get(str(run(installation, lambda client: client.find(name))["id"]))
+    return by_volume_id.get(
+        str(run_with_client(installation, lambda client: client.find(name))["id"])
+    )
 
 
-def tls_uri_of(installation: Installation, attachment: Attached) -> str:
+def tls_uri_of(installation: Installation, attachment: LocalAttachment) -> str:
     """Return the `nbds` URI of an attachment, and write its key to a private file."""
     path = installation.data / "block" / "attached" / f"{attachment.attachment_id}.psk"
-    secret = secret_of(installation.secrets().cluster_key, attachment.export)
+    secret = derive_secret(installation.secrets().cluster_key, attachment.export)
     write_durably(path, f"{attachment.export}:{secret.hex()}\n".encode())
     export, host = (
         quote(attachment.export, safe=""),
@@ -437,7 +449,7 @@ def tls_uri_of(installation: Installation, attachment: Attached) -> str:
     return f"nbds://{export}@{host}:{attachment.port}/{export}?tls-psk-file={quote(str(path))}"
 
 
-def time_of(text: str, now: Callable[[], float] = time.time) -> int:
+def parse_time_us(text: str, now: Callable[[], float] = time.time) -> int:
     """Parse an ISO 8601 or relative time into microseconds since the Unix epoch.
 
     A relative time such as `-90s` uses the unit s, m, h or d.

@@ -18,14 +18,14 @@ from core.errors import Refused, Unavailable
 from core.installation import Installation
 from core.real import make_directory, write_durably
 
-DEVICE_S = 15.0
+DEVICE_TIMEOUT_S = 15.0
 DETACH_TIMEOUT_S = 15.0
-RETRY = ("retries=120", "retry-delay=1", "retry-exponential=no")
+NBDKIT_RETRY_OPTIONS = ("retries=120", "retry-delay=1", "retry-exponential=no")
 PACKAGES = {"nbdfuse": "libnbd-bin", "nbdkit": "nbdkit", "fusermount3": "fuse3", "losetup": "mount"}
-BLOCKS, BOOT = Path("/sys/block"), Path("/proc/sys/kernel/random/boot_id")
+SYS_BLOCK, BOOT_ID_FILE = Path("/sys/block"), Path("/proc/sys/kernel/random/boot_id")
 
 
-class Attached(msgspec.Struct):
+class LocalAttachment(msgspec.Struct):
     """The recorded state of an attachment on this machine.
 
     `pid` is the nbdfuse process, or 0 with the kernel's client. A kernel device belongs to this
@@ -47,7 +47,7 @@ class Attached(msgspec.Struct):
     view: bool = False
 
 
-def uri_of(attachment: Attached) -> str:
+def uri_of(attachment: LocalAttachment) -> str:
     """Return the `nbd+unix` URI of an attachment."""
     return f"nbd+unix:///{quote(attachment.export, safe='')}?socket={quote(attachment.socket)}"
 
@@ -55,26 +55,26 @@ def uri_of(attachment: Attached) -> str:
 # -- Attachment state files -----------------------------------------------------------------------
 
 
-def state_path(installation: Installation, attachment: Attached) -> Path:
+def state_path(installation: Installation, attachment: LocalAttachment) -> Path:
     """Return the path of an attachment's state file."""
     return installation.data / "block" / "attached" / f"{attachment.attachment_id}.json"
 
 
-def save_attachment(installation: Installation, attachment: Attached) -> None:
+def save_attachment(installation: Installation, attachment: LocalAttachment) -> None:
     """Write an attachment's state file durably."""
     path = state_path(installation, attachment)
     make_directory(path.parent)
     write_durably(path, msgspec.json.encode(attachment))
 
 
-def list_attachments(installation: Installation) -> list[Attached]:
+def list_attachments(installation: Installation) -> list[LocalAttachment]:
     """Load all attachments recorded on this machine."""
     paths = sorted((installation.data / "block" / "attached").glob("*.json"))
-    records = (msgspec.json.decode(path.read_bytes(), type=Attached) for path in paths)
-    return [belongs_to_cloud(installation, record) for record in records]
+    records = (msgspec.json.decode(path.read_bytes(), type=LocalAttachment) for path in paths)
+    return [adjust_to_data_dir(installation, record) for record in records]
 
 
-def belongs_to_cloud(installation: Installation, attachment: Attached) -> Attached:
+def adjust_to_data_dir(installation: Installation, attachment: LocalAttachment) -> LocalAttachment:
     """Return an attachment record adjusted to this cloud's data directory.
 
     If the directory was moved or copied, the recorded device and process belong to another cloud
@@ -98,7 +98,7 @@ def check_root() -> None:
         )
 
 
-def kernel_client() -> str | None:
+def free_nbd_device() -> str | None:
     """Return a free device of the kernel's NBD client, or None if there is none."""
     if shutil.which("nbd-client") is None:
         return None
@@ -111,26 +111,28 @@ def kernel_client() -> str | None:
 def check_tools() -> None:
     """Raise Refused, listing the packages to install, if no device can be created."""
     missing = sorted({PACKAGES[tool] for tool in PACKAGES if shutil.which(tool) is None})
-    if missing and kernel_client() is None:
+    if missing and free_nbd_device() is None:
         raise Refused(
             "NoTools", f"to attach a block device, first run: apt-get install {' '.join(missing)}"
         )
 
 
-def create_device(installation: Installation, attachment: Attached, *, read_only: bool) -> None:
+def create_device(
+    installation: Installation, attachment: LocalAttachment, *, read_only: bool
+) -> None:
     """Create a block device for an export and record it in the attachment.
 
     Raises:
         Unavailable: A tool failed or the device did not appear.
         Refused: The device cannot be created.
     """
-    device = kernel_client()
+    device = free_nbd_device()
     if device is not None:
-        command(
+        run_command(
             "nbd-client", "-unix", attachment.socket, device, "-name", attachment.export,
             "-persist", "-timeout", "120", *(["-readonly"] if read_only else []),
         )  # fmt: skip
-        wait_for(lambda: client_of(device) != "", DEVICE_S)
+        wait_for(lambda: client_of(device) != "", DEVICE_TIMEOUT_S)
         attachment.device, attachment.pid, attachment.client = device, 0, client_of(device)
         return
     directory = mount_point(installation, attachment)
@@ -141,7 +143,7 @@ def create_device(installation: Installation, attachment: Attached, *, read_only
             [
                 "nbdfuse", *(["-r"] if read_only else []), str(directory / "volume"), "--command",
                 "nbdkit", "-s", "--exit-with-parent", "--filter=retry", "nbd",
-                f"uri={uri_of(attachment)}", *RETRY,
+                f"uri={uri_of(attachment)}", *NBDKIT_RETRY_OPTIONS,
             ],
             stdin=subprocess.DEVNULL,
             stdout=log_file,
@@ -151,43 +153,48 @@ def create_device(installation: Installation, attachment: Attached, *, read_only
     attachment.pid = process.pid
     save_attachment(installation, attachment)
     try:
-        wait_for(lambda: (directory / "volume").exists() or process.poll() is not None, DEVICE_S)
+        wait_for(
+            lambda: (directory / "volume").exists() or process.poll() is not None, DEVICE_TIMEOUT_S
+        )
         if not (directory / "volume").exists():
             raise Unavailable("NoDevice", f"nbdfuse did not start: see {log}")
         options = ["-r"] if read_only else []
-        attachment.device = command(
+        attachment.device = run_command(
             "losetup", "-f", "--show", "--direct-io=on", *options, str(directory / "volume")
         ).strip()
     except BaseException:
-        clear(installation, attachment)
+        remove_device(installation, attachment)
         raise
 
 
-def mount_point(installation: Installation, attachment: Attached) -> Path:
+def mount_point(installation: Installation, attachment: LocalAttachment) -> Path:
     """Return the directory in which nbdfuse exposes a volume as a file."""
     return installation.run / "attached" / attachment.attachment_id
 
 
-def client_of(device: str, blocks: Path = BLOCKS) -> str:
+def client_of(device: str, blocks: Path = SYS_BLOCK) -> str:
     """Return the boot ID and client PID of a kernel NBD device, or "" if it is free.
 
     Device numbers and PIDs are reused, so after a reboot /dev/nbd0 may belong to another volume.
     """
     try:
-        return (
-            f"{BOOT.read_text().strip()} {(blocks / Path(device).name / 'pid').read_text().strip()}"
-        )
+        return f"{BOOT_ID_FILE.read_text().strip()} {(blocks / Path(device).name / 'pid').read_text().strip()}"
     except OSError:
         return ""
 
 
-def is_alive(installation: Installation, attachment: Attached, blocks: Path = BLOCKS) -> bool:
+def is_alive(
+    installation: Installation, attachment: LocalAttachment, blocks: Path = SYS_BLOCK
+) -> bool:
     """Return True if the attachment's device exists and still serves this volume."""
     if not attachment.device:
         return False
     if not attachment.pid:
         current_client = client_of(attachment.device, blocks)
-        return current_client != "" and attachment.client in {"", current_client}  # Older records have no `client` value.
+        return current_client != "" and attachment.client in {
+            "",
+            current_client,
+        }  # Older records have no `client` value.
     backing = blocks / Path(attachment.device).name / "loop" / "backing_file"
     try:
         backing_path = backing.read_text()
@@ -198,26 +205,26 @@ def is_alive(installation: Installation, attachment: Attached, blocks: Path = BL
     )
 
 
-def devices_of(installation: Installation, attachment: Attached) -> list[str]:
+def devices_of(installation: Installation, attachment: LocalAttachment) -> list[str]:
     """Return the existing devices of an attachment.
 
     After a reboot, the recorded device may belong to another volume.
     """
     if not attachment.pid and is_alive(installation, attachment):
         return [attachment.device]
-    return loops_of(mount_point(installation, attachment) / "volume")
+    return loop_devices_of(mount_point(installation, attachment) / "volume")
 
 
-def clear(installation: Installation, attachment: Attached) -> None:
+def remove_device(installation: Installation, attachment: LocalAttachment) -> None:
     """Remove an attachment's device, mount and nbdfuse process, if they exist."""
     if not attachment.pid and is_alive(installation, attachment):
         subprocess.run(["nbd-client", "-d", attachment.device], capture_output=True, check=False)
     directory = mount_point(installation, attachment)
-    for device in loops_of(directory / "volume"):
-        command("losetup", "-d", device)
-    wait_for(lambda: not loops_of(directory / "volume"), DETACH_TIMEOUT_S)
+    for device in loop_devices_of(directory / "volume"):
+        run_command("losetup", "-d", device)
+    wait_for(lambda: not loop_devices_of(directory / "volume"), DETACH_TIMEOUT_S)
     if os.path.ismount(directory) or is_stale_mount(directory):
-        command("fusermount3", "-u", "-z", str(directory))
+        run_command("fusermount3", "-u", "-z", str(directory))
     if is_nbdfuse_for(attachment.pid, directory):
         wait_for(
             lambda: not is_nbdfuse_for(attachment.pid, directory), DETACH_TIMEOUT_S, fail=False
@@ -229,7 +236,7 @@ def clear(installation: Installation, attachment: Attached) -> None:
     attachment.device, attachment.pid = "", 0
 
 
-def loops_of(path: Path) -> list[str]:
+def loop_devices_of(path: Path) -> list[str]:
     """Return the loop devices backed by a file, even if the file was deleted."""
     # The kernel reports resolved paths. Do not resolve the file's own directory, which is a mount
     # that may hang.
@@ -265,7 +272,7 @@ def is_nbdfuse_for(pid: int, directory: Path) -> bool:
     return argv[0] == b"nbdfuse" and os.fsencode(directory / "volume") in argv
 
 
-def mounted(device: str) -> str | None:
+def mounted_on(device: str) -> str | None:
     """Return the mount point of a device, or None."""
     for line in Path("/proc/self/mounts").read_text().splitlines():
         source, target, *_ = line.split(" ")
@@ -287,9 +294,11 @@ def wait_for(ready: Callable[[], bool], timeout_s: float, *, fail: bool = True) 
         time.sleep(0.02)
 
 
-def command(*argv: str) -> str:
+def run_command(*argv: str) -> str:
     """Run a program and return its output, or raise Unavailable with its error."""
     process = subprocess.run(argv, capture_output=True, text=True, check=False)
     if process.returncode:
-        raise Unavailable("CommandFailed", f"{argv[0]}: {process.stderr.strip() or process.returncode}")
+        raise Unavailable(
+            "CommandFailed", f"{argv[0]}: {process.stderr.strip() or process.returncode}"
+        )
     return process.stdout

@@ -27,13 +27,13 @@ READY_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0
 CLEANUP_TIMEOUT_S = 90.0  # Allows for the minute that guests have to shut down.
 LOG_BYTES_MAX = 32 * 1024 * 1024
-THRIFT = {  # glibc allocator settings that minimize memory use. See mallopt(3).
+MALLOC_LOW_MEMORY = {  # glibc allocator settings that minimize memory use. See mallopt(3).
     "MALLOC_ARENA_MAX": "1",
     "MALLOC_TRIM_THRESHOLD_": "1000000",
     "MALLOC_MMAP_THRESHOLD_": "262144",
 }
 # Allocator settings for daemons that move data. `core.runtime.malloc_tuning` releases their memory.
-PLENTY = {
+MALLOC_HIGH_THROUGHPUT = {
     # One arena lets reader threads reuse memory that the event loop has freed.
     "MALLOC_ARENA_MAX": "1",
     "MALLOC_TRIM_THRESHOLD_": "33554432",
@@ -64,12 +64,12 @@ class DaemonSpec(NamedTuple):
     listens: str = ""
     late: bool = False
     cleanup: tuple[str, ...] = ()
-    thrifty: bool = False
-    outlasts: int = (
+    low_memory: bool = False
+    stop_order: int = (
         # Stops after same-order daemons with a lower value, which send it their final counters.
         0
     )
-    recovers: bool = False
+    replays_log: bool = False
 
 
 class Daemon:
@@ -82,11 +82,16 @@ class Daemon:
         self._process: asyncio.subprocess.Process | None = None
         self.stopping = False
         self.listener: socket.socket | None = None
-        self._alive_fd = -1
+        self._heartbeat_fd = -1
         self._has_heartbeat = True  # True if a heartbeat arrived since the last check.
         self._silent_s = 0.0
-        self._shown = (False, False, False, "")  # The fields of `state` that were last written.
-        self._reporting: asyncio.Task[None] | None = None
+        self._last_written = (
+            False,
+            False,
+            False,
+            "",
+        )  # The fields of `state` that were last written.
+        self._report_reader: asyncio.Task[None] | None = None
 
     async def start(self, timeout_s: float = READY_TIMEOUT_S) -> bool:
         """Start the daemon and wait for its ready report.
@@ -97,7 +102,11 @@ class Daemon:
         """
         reader, writer = os.pipe()
         heartbeat_writer = self._listen_for_heartbeats()
-        inherited = [writer, heartbeat_writer, *([] if self.listener is None else [self.listener.fileno()])]
+        inherited = [
+            writer,
+            heartbeat_writer,
+            *([] if self.listener is None else [self.listener.fileno()]),
+        ]
         with self._log_path().open("ab") as log_file:
             self._process = await asyncio.create_subprocess_exec(
                 sys.executable,
@@ -112,7 +121,7 @@ class Daemon:
                     ALIVE_FD: str(heartbeat_writer),
                     LISTEN_FD: "" if self.listener is None else str(self.listener.fileno()),
                     PARENT: str(os.getpid()),
-                    **(THRIFT if self.spec.thrifty else PLENTY),
+                    **(MALLOC_LOW_MEMORY if self.spec.low_memory else MALLOC_HIGH_THROUGHPUT),
                 },
                 pass_fds=inherited,
             )
@@ -122,17 +131,19 @@ class Daemon:
         self.state.ready, self.state.starting = False, True
         self.state.waiting_for = ""
         reported = asyncio.Event()
-        self._reporting = asyncio.create_task(self._read_reports(reader, reported))
+        self._report_reader = asyncio.create_task(self._read_reports(reader, reported))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await reported.wait()
         if reported.is_set():
             return self.state.ready or bool(self.state.waiting_for)
         reason = (
-            "is replaying its log or waiting for its disk" if self.spec.recovers else "is not ready"
+            "is replaying its log or waiting for its disk"
+            if self.spec.replays_log
+            else "is not ready"
         )
         log.warning("%s is still starting: it %s", self.spec.name, reason)
-        return self.spec.recovers
+        return self.spec.replays_log
 
     async def _read_reports(self, reader: int, reported: asyncio.Event) -> None:
         """Apply the daemon's start-up reports. Set `reported` when it serves, waits or exits."""
@@ -155,22 +166,22 @@ class Daemon:
     def _listen_for_heartbeats(self) -> int:
         """Create the heartbeat pipe and return the write end for the new process."""
         self._stop_listening()
-        self._alive_fd, heartbeat_writer = os.pipe()
-        asyncio.get_running_loop().add_reader(self._alive_fd, self._on_heartbeat)
+        self._heartbeat_fd, heartbeat_writer = os.pipe()
+        asyncio.get_running_loop().add_reader(self._heartbeat_fd, self._on_heartbeat)
         self._has_heartbeat, self._silent_s = True, 0.0
         return heartbeat_writer
 
     def _on_heartbeat(self) -> None:
         self._has_heartbeat = True
         # End of file means that the process has exited.
-        if not os.read(self._alive_fd, 4096):
+        if not os.read(self._heartbeat_fd, 4096):
             self._stop_listening()
 
     def _stop_listening(self) -> None:
-        if self._alive_fd >= 0:
-            asyncio.get_running_loop().remove_reader(self._alive_fd)
-            os.close(self._alive_fd)
-            self._alive_fd = -1
+        if self._heartbeat_fd >= 0:
+            asyncio.get_running_loop().remove_reader(self._heartbeat_fd)
+            os.close(self._heartbeat_fd)
+            self._heartbeat_fd = -1
 
     def check_heartbeat(self, elapsed_s: float) -> bool:
         """Check the heartbeat and kill the daemon if it hangs, so that it restarts.
@@ -180,14 +191,14 @@ class Daemon:
         Returns:
             True if the state that `status` shows has changed.
         """
-        had_heartbeat, self._has_heartbeat = self._has_heartbeat, self._alive_fd < 0
+        had_heartbeat, self._has_heartbeat = self._has_heartbeat, self._heartbeat_fd < 0
         self._silent_s = 0.0 if had_heartbeat else self._silent_s + elapsed_s
         self.state.silent = self.state.ready and self._silent_s >= hang_detection.SILENT_S
         if self._silent_s >= hang_detection.SILENT_S:
             self._kill_if_hung()
-        state, previous = self.state, self._shown
-        self._shown = (state.ready, state.starting, state.silent, state.waiting_for)
-        return previous != self._shown
+        state, previous = self.state, self._last_written
+        self._last_written = (state.ready, state.starting, state.silent, state.waiting_for)
+        return previous != self._last_written
 
     def _kill_if_hung(self) -> None:
         process = self._process
@@ -235,7 +246,7 @@ class Daemon:
             log.error("cleanup of %s timed out", self.spec.name)
             process.kill()
 
-    def trim_log(self) -> None:
+    def rotate_log(self) -> None:
         """Rotate the log if it exceeds `LOG_BYTES_MAX`, keeping one old file."""
         path = self._log_path()
         with contextlib.suppress(OSError):  # If the disk is full, retry at the next check.

@@ -9,11 +9,11 @@ is computing gets more time, because it may finish. Any other silent daemon is r
 
 from __future__ import annotations
 
-LOOK_S = 2.0
+CHECK_INTERVAL_S = 2.0
 SILENT_S = 6.0  # Shorter silences are ignored.
 HUNG_S = 40.0
 BUSY_HUNG_S = 120.0  # The limit while a thread is running.
-WAITS_FOR_DISK, RUNS, TRACED = "DRt"  # Thread states, as defined in proc(5).
+DISK_SLEEP, RUNNING, TRACED = "DRt"  # Thread states, as defined in proc(5).
 
 
 def is_hung(silent_s: float, threads: str) -> bool:
@@ -21,6 +21,6 @@ def is_hung(silent_s: float, threads: str) -> bool:
 
     `threads` holds one state letter per thread.
     """
-    if WAITS_FOR_DISK in threads or TRACED in threads:
+    if DISK_SLEEP in threads or TRACED in threads:
         return False
-    return silent_s >= (BUSY_HUNG_S if RUNS in threads else HUNG_S)
+    return silent_s >= (BUSY_HUNG_S if RUNNING in threads else HUNG_S)

@@ -45,7 +45,7 @@ log = logging.getLogger("ringstack.supervisor")
 BALLAST_INTERVAL_S = 2.0
 BACKLOG = 1024
 LOG_CHECK_S = 30.0
-FOLLOW_S = 1.0
+RING_POLL_S = 1.0
 
 
 class Supervisor:
@@ -85,8 +85,8 @@ class Supervisor:
         self._write_state()
         for daemon in self.daemons:
             if not daemon.spec.late:
-                self._spawn(self._watch(daemon))
-        self._spawn(self._trim_logs())
+                self._spawn(self._restart_on_exit(daemon))
+        self._spawn(self._rotate_logs())
         if ready_fd is not None:
             message = b"ready" if started else " ".join(self.unready_daemons()).encode()
             # The process that waited for the result has exited.
@@ -160,7 +160,7 @@ class Supervisor:
         store = RingStore(self._installation.ring)
         number = max(store.numbers(), default=0)
         while True:
-            await asyncio.sleep(FOLLOW_S)
+            await asyncio.sleep(RING_POLL_S)
             newest = max(store.numbers(), default=0)
             if newest == number:
                 continue
@@ -178,17 +178,19 @@ class Supervisor:
                 daemon = Daemon(desired_specs[name], self._installation)
                 self.daemons.append(daemon)
                 await daemon.start()
-                self._spawn(self._watch(daemon))
+                self._spawn(self._restart_on_exit(daemon))
             self._write_state()
 
     async def _start_late(self) -> None:
         """Start the late daemons, and then supervise them like the others."""
         await self._start_all(late=True)
         self._write_state()
-        await asyncio.gather(*(self._watch(daemon) for daemon in self.daemons if daemon.spec.late))
+        await asyncio.gather(
+            *(self._restart_on_exit(daemon) for daemon in self.daemons if daemon.spec.late)
+        )
 
     async def _stop_all(self) -> None:
-        stop_keys = [(-daemon.spec.order, daemon.spec.outlasts) for daemon in self.daemons]
+        stop_keys = [(-daemon.spec.order, daemon.spec.stop_order) for daemon in self.daemons]
         for stop_key in sorted(set(stop_keys)):
             group = [
                 candidate
@@ -198,7 +200,7 @@ class Supervisor:
             await asyncio.gather(*(daemon.stop() for daemon in group))
             await asyncio.gather(*(daemon.clean_up() for daemon in group))
 
-    async def _watch(self, daemon: Daemon) -> None:
+    async def _restart_on_exit(self, daemon: Daemon) -> None:
         """Restart a daemon whenever it exits unexpectedly."""
         crashes = 0
         started = time.monotonic()
@@ -220,8 +222,10 @@ class Supervisor:
 
     async def _monitor_hangs(self) -> None:
         while True:
-            await asyncio.sleep(hang_detection.LOOK_S)
-            changed = [daemon.check_heartbeat(hang_detection.LOOK_S) for daemon in self.daemons]
+            await asyncio.sleep(hang_detection.CHECK_INTERVAL_S)
+            changed = [
+                daemon.check_heartbeat(hang_detection.CHECK_INTERVAL_S) for daemon in self.daemons
+            ]
             if any(changed):
                 self._write_state()
 
@@ -232,11 +236,11 @@ class Supervisor:
             ballast.balance()
             await asyncio.sleep(BALLAST_INTERVAL_S)
 
-    async def _trim_logs(self) -> None:
+    async def _rotate_logs(self) -> None:
         while True:
             await asyncio.sleep(LOG_CHECK_S)
             for daemon in self.daemons:
-                daemon.trim_log()
+                daemon.rotate_log()
 
     def _write_state(self) -> None:
         states = [daemon.state for daemon in self.daemons]
@@ -253,7 +257,7 @@ def objectd_specs(installation: Installation) -> list[DaemonSpec]:
     epoch = RingStore(installation.ring).current()
     names = () if epoch is None else objectd_names(epoch.devices, installation.config().node)
     return [
-        DaemonSpec(name, 0, ("objectd.main", "--data", data, "--name", name), recovers=True)
+        DaemonSpec(name, 0, ("objectd.main", "--data", data, "--name", name), replays_log=True)
         for name in names
     ]
 
@@ -274,11 +278,11 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
     ]
     if locate_identity_service(installation, config).here:
         arguments = ("apid.main", "--data", data)
-        specs.append(DaemonSpec("apid", 1, arguments, listens="api", thrifty=True, outlasts=1))
+        specs.append(DaemonSpec("apid", 1, arguments, listens="api", low_memory=True, stop_order=1))
         arguments = ("meterd.main", "--data", data)
-        specs.append(DaemonSpec("meterd", 1, arguments, late=True, thrifty=True, outlasts=2))
+        specs.append(DaemonSpec("meterd", 1, arguments, late=True, low_memory=True, stop_order=2))
     specs.append(DaemonSpec("blockd", 1, ("blockd.agent.main", "--data", data), late=True))
-    specs.append(DaemonSpec("noded", 1, ("noded.main", "--data", data), late=True, thrifty=True))
+    specs.append(DaemonSpec("noded", 1, ("noded.main", "--data", data), late=True, low_memory=True))
     if (
         compute_prerequisites.COMPUTE not in config.without
         and not compute_prerequisites.missing_reason(installation.data)
@@ -301,7 +305,7 @@ def agent_spec(name: str, order: int, data: str) -> DaemonSpec:
     package = f"{name}d.agent"
     cleanup = (f"{package}.cleanup", "--data", data)
     arguments = (f"{package}.main", "--data", data)
-    return DaemonSpec(name, order, arguments, late=True, cleanup=cleanup, thrifty=True)
+    return DaemonSpec(name, order, arguments, late=True, cleanup=cleanup, low_memory=True)
 
 
 def take_lock(installation: Installation) -> int:

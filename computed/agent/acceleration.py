@@ -17,7 +17,7 @@ from pathlib import Path
 from core.real import boot_id, make_directory, write_durably
 
 KVM = Path("/dev/kvm")
-PROBE_S = 4.0
+PROBE_TIMEOUT_S = 4.0
 CACHE_PATH = Path("/var/cache/ringstack/accelerator")
 FIRMWARE_BYTES = 64 * 1024
 EXIT_VALUE = 0x15
@@ -36,14 +36,14 @@ PROGRAM = bytes(
         0xF4,  # hlt
     ]
 )
-RESET = bytes([0xEA, 0x00, 0x00, 0x00, 0xF0])  # jmp f000:0000
+RESET_VECTOR = bytes([0xEA, 0x00, 0x00, 0x00, 0xF0])  # jmp f000:0000
 
 
 def probe_firmware() -> bytes:
     """Return the probe firmware, which occupies the 64 KiB below 1 MiB."""
     image = bytearray(b"\xf4" * FIRMWARE_BYTES)
     image[: len(PROGRAM)] = PROGRAM
-    image[-16 : -16 + len(RESET)] = RESET
+    image[-16 : -16 + len(RESET_VECTOR)] = RESET_VECTOR
     return bytes(image)
 
 
@@ -61,7 +61,7 @@ async def probe_succeeds(accelerator: str) -> bool:
             stderr=asyncio.subprocess.DEVNULL,
         )
         try:
-            async with asyncio.timeout(PROBE_S):
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
                 return await process.wait() == EXIT_STATUS
         except TimeoutError:
             process.kill()

@@ -15,7 +15,7 @@ from core.installation import Installation
 from core.rpc.service_client import ServiceLink
 
 PREFIX = "/compute"
-MARGIN_S = 10.0
+TIMEOUT_MARGIN_S = 10.0
 
 
 def with_local_sockets(desired: DesiredHostState, installation: Installation) -> DesiredHostState:
@@ -38,8 +38,8 @@ def with_local_sockets(desired: DesiredHostState, installation: Installation) ->
     return replace(desired, servers=tuple(servers))
 
 
-class LinkedApi:
-    """Implementation of `computed.agent.loop.Api` over a service link."""
+class ComputeApiClient:
+    """Implementation of `computed.agent.loop.ComputeApi` over a service link."""
 
     def __init__(
         self, link: ServiceLink, host: str, installation: Installation | None = None
@@ -49,7 +49,9 @@ class LinkedApi:
         self._path = f"/host/{quote(host, safe='')}"
 
     async def _call(self, method: str, path: str, body: Any = None, wait_s: float = 0) -> Reply:
-        reply = await self._link.call(method, PREFIX + path, body, timeout_s=wait_s + MARGIN_S)
+        reply = await self._link.call(
+            method, PREFIX + path, body, timeout_s=wait_s + TIMEOUT_MARGIN_S
+        )
         if reply.status == 404:
             raise NotFound("NotFound", f"{path} was not found")
         if reply.status >= 300:

@@ -27,7 +27,7 @@ from core.runtime.netns import host_namespace
 
 log = logging.getLogger("ringstack.compute")
 
-STOP_S = 60.0
+SHUTDOWN_TIMEOUT_S = 60.0
 SHUTDOWN_RETRY_S = 5.0
 POLL_S = 0.1
 
@@ -35,7 +35,7 @@ POLL_S = 0.1
 async def stop_all(hypervisor: Hypervisor) -> None:
     """Power off every guest, or raise Unavailable if they cannot be listed."""
     loop = asyncio.get_running_loop()
-    deadline_s, next_request_s = loop.time() + STOP_S, loop.time()
+    deadline_s, next_request_s = loop.time() + SHUTDOWN_TIMEOUT_S, loop.time()
     while power_states := await _power_states(hypervisor):
         now_s = loop.time()
         if now_s >= deadline_s + SHUTDOWN_RETRY_S:
@@ -46,7 +46,8 @@ async def stop_all(hypervisor: Hypervisor) -> None:
                 log.warning("%d guests did not shut down in time", len(power_states))
             timed_out = now_s >= deadline_s
             requests = (
-                _stop_guest(hypervisor, guest, patient=not timed_out) for guest in power_states.items()
+                _stop_guest(hypervisor, guest, patient=not timed_out)
+                for guest in power_states.items()
             )
             await asyncio.gather(*requests)
             next_request_s = now_s + SHUTDOWN_RETRY_S
@@ -71,9 +72,7 @@ async def _stop_guest(hypervisor: Hypervisor, guest: tuple[str, str], *, patient
 async def _power_states(hypervisor: Hypervisor) -> dict[str, str]:
     observed = await hypervisor.observe()
     return {
-        name: guest.power
-        for name, guest in observed.items()
-        if guest.power in {RUNNING, PAUSED}
+        name: guest.power for name, guest in observed.items() if guest.power in {RUNNING, PAUSED}
     }
 
 
@@ -85,7 +84,7 @@ async def clean_up(data: Path) -> None:
     if not libvirtd.pid():
         return
     no_capacity = Capacity(0, 0, 0, "", 0, paths.host)
-    host_settings = HostSettings("", str(paths.machines))
+    host_settings = HostSettings("", str(paths.guest_dir))
     hypervisor = LibvirtHypervisor(RealEnv(), libvirtd.uri, host_settings, no_capacity)
     try:
         await stop_all(hypervisor)

@@ -17,15 +17,15 @@ from core.env import Env
 from core.errors import NotFound
 
 READ_BYTES = 256 * 1024
-WAIT_S = 15.0  # Maximum time that a read waits for data.
-IDLE_S = 60.0
+READ_WAIT_S = 15.0  # Maximum time that a read waits for data.
+IDLE_TIMEOUT_S = 60.0
 NAME_BYTES = 16
 
 
 class _Connection(NamedTuple):
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
-    closing: asyncio.TimerHandle
+    idle_timer: asyncio.TimerHandle
 
 
 class ConsoleConnections:
@@ -44,7 +44,7 @@ class ConsoleConnections:
     def _register(
         self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        idle_timer = asyncio.get_running_loop().call_later(IDLE_S, self.close, name)
+        idle_timer = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, self.close, name)
         self._connections[name] = _Connection(reader, writer, idle_timer)
 
     def _get_connection(self, name: str) -> _Connection:
@@ -52,19 +52,19 @@ class ConsoleConnections:
         console = self._connections.get(name)
         if console is None:
             raise NotFound("NoLine", "the console is no longer open")
-        console.closing.cancel()
+        console.idle_timer.cancel()
         self._register(name, console.reader, console.writer)
         return console
 
     async def read(self, name: str) -> bytes:
-        """Return console output once available, or empty bytes after `WAIT_S` seconds.
+        """Return console output once available, or empty bytes after `READ_WAIT_S` seconds.
 
         Raises:
             NotFound: The console is closed.
         """
         console = self._get_connection(name)
         try:
-            async with asyncio.timeout(WAIT_S):
+            async with asyncio.timeout(READ_WAIT_S):
                 data = await console.reader.read(READ_BYTES)
         except TimeoutError:
             return b""
@@ -86,5 +86,5 @@ class ConsoleConnections:
         """Close a console. This is idempotent."""
         console = self._connections.pop(name, None)
         if console is not None:
-            console.closing.cancel()
+            console.idle_timer.cancel()
             console.writer.close()

@@ -17,7 +17,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from computed.agent.domain_xml import ALIAS, RECONNECT_S
+from computed.agent.domain_xml import ALIAS_PREFIX, RECONNECT_S
 from computed.contract import Disk
 from core.errors import Unavailable
 
@@ -48,11 +48,11 @@ def notify_guest(monitor: Monitor, disk: Disk) -> None:
         return False
 
     def move(old: str, new: str) -> None:
-        execute("blockdev-add", **connection(disk, new))
+        execute("blockdev-add", **blockdev_add_options(disk, new))
         execute("blockdev-reopen", options=[reopen_options(disk, format_node, new)])
         execute("blockdev-del", **{"node-name": old})
 
-    format_node, storage_node = nodes_of(execute("query-block"), disk.attachment_id)
+    format_node, storage_node = find_disk_nodes(execute("query-block"), disk.attachment_id)
     temporary_node = storage_node + TEMPORARY_NODE_SUFFIX
     if not is_used(temporary_node):
         move(storage_node, temporary_node)
@@ -62,13 +62,13 @@ def notify_guest(monitor: Monitor, disk: Disk) -> None:
     execute("block_resize", **{"node-name": format_node, "size": disk.size_bytes})
 
 
-def nodes_of(devices: list[dict[str, Any]], attachment_id: str) -> tuple[str, str]:
+def find_disk_nodes(devices: list[dict[str, Any]], attachment_id: str) -> tuple[str, str]:
     """Return the names of a disk's format node and of its connection node.
 
     Raises:
         Unavailable: The guest has no such disk.
     """
-    alias_part = f"/{ALIAS}{attachment_id}/"
+    alias_part = f"/{ALIAS_PREFIX}{attachment_id}/"
     for device in devices:
         if alias_part in f"{device.get('qdev', '')}/":
             format_node = str(device["inserted"]["node-name"])
@@ -76,7 +76,7 @@ def nodes_of(devices: list[dict[str, Any]], attachment_id: str) -> tuple[str, st
     raise Unavailable("NoDisk", "the guest has no such disk")
 
 
-def connection(disk: Disk, name: str) -> dict[str, Any]:
+def blockdev_add_options(disk: Disk, name: str) -> dict[str, Any]:
     """Return `blockdev-add` options for a disk's export, matching those of libvirt."""
     if disk.unix_socket:
         server = {"type": "unix", "path": disk.unix_socket}

@@ -17,15 +17,15 @@ from lxml import etree
 from computed.contract import Disk, Domain, Interface
 from core.errors import Corrupt
 
-ALIAS = "ua-"
+ALIAS_PREFIX = "ua-"
 RECONNECT_S = 60  # Seconds that disk requests wait for a restarting block daemon.
-MACHINES = frozenset({"pc", "q35"})
-NAME_BYTES = 12  # Characters of the server ID used in socket names.
-PORTS = 28  # PCIe root ports on q35, as many as fit next to the built-in devices.
+MACHINE_TYPES = frozenset({"pc", "q35"})
+SOCKET_NAME_CHARS = 12  # Characters of the server ID used in socket names.
+PCIE_ROOT_PORTS = 28  # PCIe root ports on q35, as many as fit next to the built-in devices.
 KIB_PER_MIB = 1024
 UEFI = "uefi"
-VARIABLES = ".nvram"  # Suffix of the file that holds a guest's UEFI variables.
-AGENT = "org.qemu.guest_agent.0"  # The standard channel name of the QEMU guest agent.
+NVRAM_SUFFIX = ".nvram"  # Suffix of the file that holds a guest's UEFI variables.
+GUEST_AGENT_CHANNEL = "org.qemu.guest_agent.0"  # The standard channel name of the QEMU guest agent.
 # Nova's SMBIOS values. cloud-init disables itself unless the product name identifies a cloud.
 SMBIOS_SYSTEM = {
     "manufacturer": "OpenStack Foundation",
@@ -48,7 +48,7 @@ OVMF = Firmware("/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M
 class HostSettings(NamedTuple):
     """Host settings that apply to every guest."""
 
-    kind: str  # Either "kvm" or "qemu".
+    virt_type: str  # Either "kvm" or "qemu".
     directory: str  # Directory for sockets, logs and config drives.
     machine: str = "pc"
     uefi: Firmware = OVMF
@@ -63,12 +63,12 @@ class Devices(NamedTuple):
 
 def console_socket(directory: str, server_id: str) -> str:
     """Return the path of a guest's VNC socket, shortened for the 107-byte limit."""
-    return f"{directory}/{server_id[:NAME_BYTES]}.vnc"
+    return f"{directory}/{server_id[:SOCKET_NAME_CHARS]}.vnc"
 
 
 def serial_socket(directory: str, server_id: str) -> str:
     """Return the path of a guest's serial console socket."""
-    return f"{directory}/{server_id[:NAME_BYTES]}.tty"
+    return f"{directory}/{server_id[:SOCKET_NAME_CHARS]}.tty"
 
 
 def serial_log(directory: str, server_id: str) -> str:
@@ -83,45 +83,45 @@ def config_drive_path(directory: str, server_id: str) -> str:
 
 def variables_path(directory: str, server_id: str) -> str:
     """Return the path of a guest's UEFI variables file."""
-    return f"{directory}/{server_id}{VARIABLES}"
+    return f"{directory}/{server_id}{NVRAM_SUFFIX}"
 
 
 def domain_xml(domain: Domain, host_settings: HostSettings) -> str:
     """Return the complete domain XML of a guest."""
-    root = etree.Element("domain", type=host_settings.kind)
-    _text(root, "name", domain.name)
-    _text(root, "uuid", domain.server_id)
-    _text(root, "memory", str(domain.memory_mb * KIB_PER_MIB), unit="KiB")
-    _text(root, "vcpu", str(domain.vcpus))
+    root = etree.Element("domain", type=host_settings.virt_type)
+    _add_text(root, "name", domain.name)
+    _add_text(root, "uuid", domain.server_id)
+    _add_text(root, "memory", str(domain.memory_mb * KIB_PER_MIB), unit="KiB")
+    _add_text(root, "vcpu", str(domain.vcpus))
     root.append(_sysinfo(domain.server_id))
     system = etree.SubElement(root, "os")
-    _text(system, "type", "hvm", arch="x86_64", machine=machine_of(domain, host_settings))
+    _add_text(system, "type", "hvm", arch="x86_64", machine=machine_type_of(domain, host_settings))
     etree.SubElement(system, "smbios", mode="sysinfo")
     if domain.firmware == UEFI:
-        _text(system, "loader", host_settings.uefi.code, readonly="yes", type="pflash")
+        _add_text(system, "loader", host_settings.uefi.code, readonly="yes", type="pflash")
         path = variables_path(host_settings.directory, domain.server_id)
-        _text(system, "nvram", path, template=host_settings.uefi.variables)
+        _add_text(system, "nvram", path, template=host_settings.uefi.variables)
     features = etree.SubElement(root, "features")
     etree.SubElement(features, "acpi")
     etree.SubElement(features, "apic")
-    _processor(root, host_settings.kind)
+    _add_cpu(root, host_settings.virt_type)
     etree.SubElement(root, "clock", offset="localtime" if domain.local_time else "utc")
     for name, action in (
         ("on_poweroff", "destroy"),
         ("on_reboot", "restart"),
         ("on_crash", "destroy"),
     ):
-        _text(root, name, action)
-    _devices(etree.SubElement(root, "devices"), domain, host_settings)
+        _add_text(root, name, action)
+    _add_devices(etree.SubElement(root, "devices"), domain, host_settings)
     return serialize_xml(root)
 
 
-def machine_of(domain: Domain, host_settings: HostSettings) -> str:
+def machine_type_of(domain: Domain, host_settings: HostSettings) -> str:
     """Return a guest's machine type, falling back to the host's default."""
-    return domain.machine if domain.machine in MACHINES else host_settings.machine
+    return domain.machine if domain.machine in MACHINE_TYPES else host_settings.machine
 
 
-def _text(parent: etree._Element, name: str, text: str, **attributes: str) -> None:
+def _add_text(parent: etree._Element, name: str, text: str, **attributes: str) -> None:
     etree.SubElement(parent, name, attributes).text = text
 
 
@@ -133,7 +133,7 @@ def _sysinfo(server_id: str) -> etree._Element:
     return sysinfo
 
 
-def _processor(root: etree._Element, virt_type: str) -> None:
+def _add_cpu(root: etree._Element, virt_type: str) -> None:
     if virt_type == "kvm":
         etree.SubElement(root, "cpu", mode="host-passthrough", check="none", migratable="on")
         return
@@ -143,11 +143,11 @@ def _processor(root: etree._Element, virt_type: str) -> None:
     )  # Five-level paging is expensive under software emulation.
 
 
-def _devices(devices: etree._Element, domain: Domain, host_settings: HostSettings) -> None:
+def _add_devices(devices: etree._Element, domain: Domain, host_settings: HostSettings) -> None:
     if (
-        machine_of(domain, host_settings) == "q35"
+        machine_type_of(domain, host_settings) == "q35"
     ):  # Without spare root ports, q35 has no slots for hot-plugged devices.
-        for index, model in enumerate(("pcie-root", *("pcie-root-port",) * PORTS)):
+        for index, model in enumerate(("pcie-root", *("pcie-root-port",) * PCIE_ROOT_PORTS)):
             etree.SubElement(devices, "controller", type="pci", model=model, index=str(index))
     scsi_drive = domain.config_drive and domain.config_drive_bus == "scsi"
     if scsi_drive or any(disk.bus == "scsi" for disk in domain.disks):
@@ -168,14 +168,14 @@ def _devices(devices: etree._Element, domain: Domain, host_settings: HostSetting
     if domain.guest_agent:
         channel = etree.SubElement(devices, "channel", type="unix")
         etree.SubElement(channel, "source", mode="bind")
-        etree.SubElement(channel, "target", type="virtio", name=AGENT)
+        etree.SubElement(channel, "target", type="virtio", name=GUEST_AGENT_CHANNEL)
     etree.SubElement(etree.SubElement(devices, "video"), "model", type="vga")
     graphics = etree.SubElement(devices, "graphics", type="vnc")
     path = console_socket(host_settings.directory, domain.server_id)
     etree.SubElement(graphics, "listen", type="socket", socket=path)
     etree.SubElement(devices, "input", type="tablet", bus="usb")
     random = etree.SubElement(devices, "rng", model="virtio")
-    _text(random, "backend", "/dev/urandom", model="random")
+    _add_text(random, "backend", "/dev/urandom", model="random")
     balloon = etree.SubElement(devices, "memballoon", model="virtio")
     # The period is in seconds. Without it, the guest reports no memory statistics.
     etree.SubElement(balloon, "stats", period="10")
@@ -203,8 +203,8 @@ def disk_element(disk: Disk) -> etree._Element:
     if disk.read_only or disk.kind == "cdrom":
         etree.SubElement(element, "readonly")
     # Guests see at most 20 characters, except on SCSI and USB.
-    _text(element, "serial", disk.volume_id[: disk.serial_chars])
-    etree.SubElement(element, "alias", name=ALIAS + disk.attachment_id)
+    _add_text(element, "serial", disk.volume_id[: disk.serial_chars])
+    etree.SubElement(element, "alias", name=ALIAS_PREFIX + disk.attachment_id)
     return element
 
 
@@ -216,7 +216,7 @@ def interface_element(interface: Interface) -> etree._Element:
     etree.SubElement(element, "model", type=interface.model)
     if interface.mtu:
         etree.SubElement(element, "mtu", size=str(interface.mtu))
-    etree.SubElement(element, "alias", name=ALIAS + interface.port_id)
+    etree.SubElement(element, "alias", name=ALIAS_PREFIX + interface.port_id)
     return element
 
 
@@ -224,9 +224,11 @@ def _config_drive(domain: Domain, host_settings: HostSettings) -> etree._Element
     """Return the config drive as a CD-ROM, so that it takes no disk name in the guest."""
     element = etree.Element("disk", type="file", device="cdrom")
     etree.SubElement(element, "driver", name="qemu", type="raw")
-    etree.SubElement(element, "source", file=config_drive_path(host_settings.directory, domain.server_id))
+    etree.SubElement(
+        element, "source", file=config_drive_path(host_settings.directory, domain.server_id)
+    )
     bus, used = domain.config_drive_bus, {disk.device for disk in domain.disks}
-    if bus == "ide" and ("hdd" in used or machine_of(domain, host_settings) == "q35"):
+    if bus == "ide" and ("hdd" in used or machine_type_of(domain, host_settings) == "q35"):
         bus = "sata"
     # libvirt derives the slot from the name; hdd and sdf are the last of the first controller.
     name = {"ide": "hdd", "sata": "sdf"}.get(bus, "sdz")
@@ -262,7 +264,7 @@ def device_xml(xml: str, kind: str, alias: str) -> str | None:
     """Return the XML of a domain's `disk` or `interface` device by alias, or None."""
     for element in _parse_xml(xml).iterfind(f"devices/{kind}"):
         alias_element = element.find("alias")
-        if alias_element is not None and alias_element.get("name") == ALIAS + alias:
+        if alias_element is not None and alias_element.get("name") == ALIAS_PREFIX + alias:
             return serialize_xml(element)
     return None
 
@@ -307,7 +309,9 @@ def with_current_paths(xml: str, disks: Iterable[Disk], files: Iterable[str]) ->
     Files are matched by base name, because the data directory may have been moved.
     """
     root, changed = _parse_xml(xml), False
-    current_sources = {ALIAS + disk.attachment_id: disk_element(disk).find("source") for disk in disks}
+    current_sources = {
+        ALIAS_PREFIX + disk.attachment_id: disk_element(disk).find("source") for disk in disks
+    }
     for element in root.iterfind("devices/disk"):
         alias, old_source = element.find("alias"), element.find("source")
         source = None if alias is None else current_sources.get(alias.get("name", ""))
@@ -348,4 +352,4 @@ def _aliases(root: etree._Element, path: str) -> tuple[str, ...]:
         for alias_element in alias_elements
         if alias_element is not None
     )
-    return tuple(name.removeprefix(ALIAS) for name in names if name.startswith(ALIAS))
+    return tuple(name.removeprefix(ALIAS_PREFIX) for name in names if name.startswith(ALIAS_PREFIX))

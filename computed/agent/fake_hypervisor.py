@@ -20,9 +20,9 @@ from computed.contract import (
     CRASHED,
     PAUSED,
     RUNNING,
-    SCREEN,
     STOPPED,
     SUSPENDED,
+    VNC,
     Capacity,
     Disk,
     Domain,
@@ -32,18 +32,18 @@ from computed.contract import (
 from core.env import Env
 from core.errors import NotFound, Refused, Unavailable
 
-LOG = "".join(f"[    0.{line:06}] fake machine {{name}}: line {line}\n" for line in range(20))
+BOOT_LOG = "".join(f"[    0.{line:06}] fake machine {{name}}: line {line}\n" for line in range(20))
 
 
-GREETING = b"RFB 003.008\n"
+VNC_GREETING = b"RFB 003.008\n"
 PROMPT = b"login: "
 
-OFF = frozenset({STOPPED, CRASHED})
-PLUGGABLE = frozenset({"virtio", "scsi", "usb"})  # Buses that support hot-plugging disks.
+OFF_STATES = frozenset({STOPPED, CRASHED})
+HOTPLUG_BUSES = frozenset({"virtio", "scsi", "usb"})  # Buses that support hot-plugging disks.
 
 
 @dataclass
-class Machine:
+class FakeGuest:
     """A fake guest, with its definition for the next start and its current devices."""
 
     domain: Domain
@@ -54,7 +54,7 @@ class Machine:
     log: str = ""
     boots: int = 0
     load: float = 0.05  # The fraction of its CPUs that the guest uses.
-    booted: tuple[str, ...] = ()  # The disks present at the last boot.
+    boot_disks: tuple[str, ...] = ()  # The disks present at the last boot.
     # Passwords set through the guest agent.
     passwords: dict[str, str] = field(default_factory=dict)
     frozen: bool = False  # The guest agent has frozen the file systems.
@@ -68,14 +68,14 @@ class Machine:
         Raises:
             Refused: The definition is invalid.
         """
-        check(domain)
+        validate_domain(domain)
         self.domain = domain
-        if self.power in OFF:
+        if self.power in OFF_STATES:
             self.disks = {disk.attachment_id: disk for disk in domain.disks}
             self.interfaces = {interface.port_id: interface for interface in domain.interfaces}
 
 
-def check(domain: Domain) -> None:
+def validate_domain(domain: Domain) -> None:
     """Raise Refused for duplicate targets, aliases or boot orders, as libvirt does."""
     for attribute, names in (
         ("target", [disk.device for disk in domain.disks]),
@@ -106,14 +106,14 @@ class FakeHypervisor:
     def __init__(self, env: Env, capacity: Capacity) -> None:
         self._env = env
         self._capacity = capacity
-        self.machines: dict[str, Machine] = {}
+        self.machines: dict[str, FakeGuest] = {}
         # Errors to raise, keyed by operation name.
         self.failing: dict[str, Unavailable | Refused] = {}
         self.ignores_shutdown: set[str] = set()
         self.refused: list[str] = []
         self.verbs: Counter[str] = Counter()
 
-    def _machine(self, operation: str, server_id: str) -> Machine:
+    def _guest_for(self, operation: str, server_id: str) -> FakeGuest:
         self._record_call(operation)
         guest = self.machines.get(server_id)
         if guest is None:
@@ -145,11 +145,11 @@ class FakeHypervisor:
     async def define(self, domain: Domain) -> None:
         """Create or update a guest's definition."""
         self._record_call("define")
-        guest = self.machines.get(domain.server_id) or Machine(domain)
+        guest = self.machines.get(domain.server_id) or FakeGuest(domain)
         self._define(guest, domain)
         self.machines[domain.server_id] = guest
 
-    def _define(self, guest: Machine, domain: Domain) -> None:
+    def _define(self, guest: FakeGuest, domain: Domain) -> None:
         try:
             guest.define(domain)
         except Refused as error:
@@ -158,44 +158,44 @@ class FakeHypervisor:
 
     async def start(self, server_id: str) -> None:
         """Power the guest on."""
-        guest = self._machine("start", server_id)
-        if guest.power in OFF:
+        guest = self._guest_for("start", server_id)
+        if guest.power in OFF_STATES:
             guest.power, guest.frozen = RUNNING, False
             guest.boots += 1
-            guest.booted = tuple(guest.disks)
+            guest.boot_disks = tuple(guest.disks)
             guest.started_us = self._env.wall_us()
-            guest.log += LOG.format(name=guest.domain.name)
+            guest.log += BOOT_LOG.format(name=guest.domain.name)
 
     async def shutdown(self, server_id: str) -> None:
         """Press the power button, which stops the guest unless it is in `ignores_shutdown`."""
-        guest = self._machine("shutdown", server_id)
+        guest = self._guest_for("shutdown", server_id)
         if guest.power == RUNNING and server_id not in self.ignores_shutdown:
             guest.power = STOPPED
             guest.define(guest.domain)
 
     async def stop(self, server_id: str) -> None:
         """Power the guest off."""
-        guest = self._machine("stop", server_id)
+        guest = self._guest_for("stop", server_id)
         guest.power = STOPPED
         guest.define(guest.domain)
 
     async def reset(self, server_id: str) -> None:
         """Reset the guest."""
-        guest = self._machine("reset", server_id)
-        if guest.power in OFF:
+        guest = self._guest_for("reset", server_id)
+        if guest.power in OFF_STATES:
             raise Unavailable("NotRunning", "the guest is powered off")
         guest.power = RUNNING
         guest.boots += 1
 
     async def pause(self, server_id: str) -> None:
         """Pause the guest's CPUs."""
-        guest = self._machine("pause", server_id)
+        guest = self._guest_for("pause", server_id)
         if guest.power == RUNNING:
             guest.power = PAUSED
 
     async def resume(self, server_id: str, disks: Sequence[Disk] = ()) -> None:
         """Resume a paused or suspended guest."""
-        guest = self._machine("resume", server_id)
+        guest = self._guest_for("resume", server_id)
         if guest.power == SUSPENDED:
             guest.disks |= {
                 disk.attachment_id: disk for disk in disks if disk.attachment_id in guest.disks
@@ -205,7 +205,7 @@ class FakeHypervisor:
 
     async def suspend(self, server_id: str) -> None:
         """Save the guest's memory and power it off."""
-        guest = self._machine("suspend", server_id)
+        guest = self._guest_for("suspend", server_id)
         if guest.power in {RUNNING, PAUSED}:
             guest.power = SUSPENDED
 
@@ -215,10 +215,10 @@ class FakeHypervisor:
         self.machines.pop(server_id, None)
 
     async def attach_disk(self, server_id: str, disk: Disk) -> None:
-        guest = self._machine("attach_disk", server_id)
+        guest = self._guest_for("attach_disk", server_id)
         if disk.attachment_id in guest.disks:
             return
-        if guest.power not in OFF and (disk.bus not in PLUGGABLE or disk.kind != "disk"):
+        if guest.power not in OFF_STATES and (disk.bus not in HOTPLUG_BUSES or disk.kind != "disk"):
             self.refused.append(f"{guest.domain.name}: a {disk.bus} {disk.kind} while it runs")
             raise Refused("BadMachine", f"disk bus '{disk.bus}' cannot be hotplugged.")
         if all(other.attachment_id != disk.attachment_id for other in guest.domain.disks):
@@ -227,30 +227,32 @@ class FakeHypervisor:
         guest.disks[disk.attachment_id] = disk
 
     async def detach_disk(self, server_id: str, attachment_id: str) -> None:
-        guest = self._machine("detach_disk", server_id)
-        remaining = tuple(disk for disk in guest.domain.disks if disk.attachment_id != attachment_id)
+        guest = self._guest_for("detach_disk", server_id)
+        remaining = tuple(
+            disk for disk in guest.domain.disks if disk.attachment_id != attachment_id
+        )
         guest.define(replace(guest.domain, disks=remaining))
         if attachment_id in guest.disks:
             self._check_can_unplug(guest)
             del guest.disks[attachment_id]
 
-    def _check_can_unplug(self, guest: Machine) -> None:
+    def _check_can_unplug(self, guest: FakeGuest) -> None:
         """Raise Unavailable if the guest is paused, because it cannot release a device."""
         if guest.power == PAUSED:
             raise Unavailable("StillPlugged", "the guest has not released the device yet")
 
     async def resize_disk(self, server_id: str, disk: Disk) -> None:
-        self._machine("resize_disk", server_id).disks[disk.attachment_id] = disk
+        self._guest_for("resize_disk", server_id).disks[disk.attachment_id] = disk
 
     async def attach_interface(self, server_id: str, interface: Interface) -> None:
-        guest = self._machine("attach_interface", server_id)
+        guest = self._guest_for("attach_interface", server_id)
         existing = guest.domain.interfaces
         if all(other.port_id != interface.port_id for other in existing):
             self._define(guest, replace(guest.domain, interfaces=(*existing, interface)))
         guest.interfaces[interface.port_id] = interface
 
     async def detach_interface(self, server_id: str, port_id: str) -> None:
-        guest = self._machine("detach_interface", server_id)
+        guest = self._guest_for("detach_interface", server_id)
         remaining = tuple(
             interface for interface in guest.domain.interfaces if interface.port_id != port_id
         )
@@ -260,33 +262,33 @@ class FakeHypervisor:
             del guest.interfaces[port_id]
 
     async def console_log(self, server_id: str) -> bytes:
-        return self._machine("console_log", server_id).log.encode()
+        return self._guest_for("console_log", server_id).log.encode()
 
     async def console(self, server_id: str, kind: str) -> socket.socket:
         """Open a console that sends a VNC greeting or a serial login prompt."""
-        guest = self._machine("console", server_id)
+        guest = self._guest_for("console", server_id)
         if guest.power != RUNNING:
             raise NotFound("NoConsole", "the console is not available")
         client_end, guest_end = socket.socketpair()
-        guest_end.sendall(GREETING if kind == SCREEN else PROMPT)
+        guest_end.sendall(VNC_GREETING if kind == VNC else PROMPT)
         guest.consoles.append(guest_end)
         return client_end
 
     async def screenshot(self, server_id: str) -> bytes:
         """Return an image of one black pixel."""
-        self._machine("screenshot", server_id)
+        self._guest_for("screenshot", server_id)
         return b"P6\n1 1\n255\n\0\0\0"
 
     async def set_password(self, server_id: str, user: str, password: str) -> None:
         """Record a password if the guest is running and has a guest agent."""
-        guest = self._machine("set_password", server_id)
+        guest = self._guest_for("set_password", server_id)
         if not guest.domain.guest_agent or guest.power != RUNNING:
             raise Unavailable("NoAgent", "the guest agent does not respond")
         guest.passwords[user] = password
 
     async def freeze(self, server_id: str) -> int:
         """Freeze the guest's only file system."""
-        guest = self._machine("freeze", server_id)
+        guest = self._guest_for("freeze", server_id)
         if not guest.domain.guest_agent or guest.power != RUNNING:
             raise Unavailable("NoAgent", "the guest agent does not respond")
         guest.frozen = True
@@ -294,8 +296,8 @@ class FakeHypervisor:
 
     async def thaw(self, server_id: str) -> int:
         """Thaw the guest's only file system."""
-        guest = self._machine("thaw", server_id)
-        if guest.power in OFF:
+        guest = self._guest_for("thaw", server_id)
+        if guest.power in OFF_STATES:
             return 0
         if not guest.domain.guest_agent or guest.power != RUNNING:
             raise Unavailable("NoAgent", "the guest agent does not respond")
@@ -304,7 +306,7 @@ class FakeHypervisor:
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
         """Return diagnostics in the format of microversion 2.48."""
-        guest = self._machine("diagnostics", server_id)
+        guest = self._guest_for("diagnostics", server_id)
         domain = guest.domain
         return {
             "state": guest.power if guest.power in {RUNNING, PAUSED} else "shutdown",
@@ -335,10 +337,10 @@ class FakeHypervisor:
         self._record_call("statistics")
         return {name: self._statistics(guest) for name, guest in self.machines.items()}
 
-    def _statistics(self, guest: Machine) -> dict[str, Any]:
+    def _statistics(self, guest: FakeGuest) -> dict[str, Any]:
         domain = guest.domain
         sizes = {"vcpu.maximum": domain.vcpus, "balloon.maximum": domain.memory_mb * 1024}
-        if guest.power in OFF or guest.power == SUSPENDED:
+        if guest.power in OFF_STATES or guest.power == SUSPENDED:
             return {"state.state": 5, **sizes}
         uptime_us = max(0, self._env.wall_us() - guest.started_us)
         used_ns = int(uptime_us * 1000 * guest.load)
@@ -355,11 +357,21 @@ class FakeHypervisor:
         }
         for index, disk in enumerate(guest.disks.values()):
             requests = uptime_us // 1_000_000
-            counters |= {f"block.{index}.name": disk.device, f"block.{index}.capacity": disk.size_bytes}
+            counters |= {
+                f"block.{index}.name": disk.device,
+                f"block.{index}.capacity": disk.size_bytes,
+            }
             counters |= {f"block.{index}.{direction}.reqs": requests for direction in ("rd", "wr")}
-            counters |= {f"block.{index}.{direction}.bytes": requests * 4096 for direction in ("rd", "wr")}
+            counters |= {
+                f"block.{index}.{direction}.bytes": requests * 4096 for direction in ("rd", "wr")
+            }
         for index, interface in enumerate(guest.interfaces.values()):
             counters |= {f"net.{index}.name": interface.tap}
-            counters |= {f"net.{index}.{direction}.pkts": uptime_us // 1_000_000 for direction in ("rx", "tx")}
-            counters |= {f"net.{index}.{direction}.bytes": uptime_us // 10_000 for direction in ("rx", "tx")}
+            counters |= {
+                f"net.{index}.{direction}.pkts": uptime_us // 1_000_000
+                for direction in ("rx", "tx")
+            }
+            counters |= {
+                f"net.{index}.{direction}.bytes": uptime_us // 10_000 for direction in ("rx", "tx")
+            }
         return counters

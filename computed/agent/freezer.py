@@ -22,7 +22,7 @@ log = logging.getLogger("ringstack.compute")
 
 LEASE_S = 120.0
 RETRY_S, RETRY_MAX_S = 1.0, 60.0
-MARKER = ".frozen"
+MARKER_SUFFIX = ".frozen"
 
 
 @dataclass
@@ -51,7 +51,7 @@ class Freezer:
 
     def recover(self) -> None:
         """Start to thaw the guests that an earlier agent process left frozen."""
-        for marker in self._directory.glob(f"*{MARKER}") if self._directory else ():
+        for marker in self._directory.glob(f"*{MARKER_SUFFIX}") if self._directory else ():
             self._schedule_thaw(marker.stem, 0.0)
 
     async def freeze(self, server_id: str, lease_id: str) -> None:
@@ -101,7 +101,7 @@ class Freezer:
         if self._directory is None:
             return
         try:
-            write_durably(self._directory / f"{server_id}{MARKER}", b"")
+            write_durably(self._directory / f"{server_id}{MARKER_SUFFIX}", b"")
         except OSError as error:
             raise Unavailable("NoMarker", f"the host cannot record the freeze: {error}") from None
 
@@ -140,5 +140,5 @@ class Freezer:
         if lease.expiry is not asyncio.current_task():
             lease.expiry.cancel()
         if self._directory is not None:
-            (self._directory / f"{server_id}{MARKER}").unlink(missing_ok=True)
+            (self._directory / f"{server_id}{MARKER_SUFFIX}").unlink(missing_ok=True)
         return count

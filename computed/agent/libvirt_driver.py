@@ -44,7 +44,7 @@ from computed.agent.domain_xml import (
     with_current_paths,
     with_disk,
 )
-from computed.agent.libvirtd import old_logs
+from computed.agent.libvirtd import rotated_logs
 from computed.contract import (
     CRASHED,
     FREEZE_TIMEOUT_S,
@@ -69,9 +69,9 @@ T = TypeVar("T")
 THREADS = 4
 # Threads for slow calls. All pools together must stay below `libvirtd.REQUESTS_MAX`.
 SLOW_CALL_THREADS = 8
-AGENT_S = 8  # Timeout for a response from the guest agent.
+GUEST_AGENT_TIMEOUT_S = 8  # Timeout for a response from the guest agent.
 LOG_BYTES = 1 << 20
-UNPLUG_S = 8.0
+UNPLUG_TIMEOUT_S = 8.0
 UNPLUG_POLL_S = 0.1
 
 
@@ -83,7 +83,7 @@ class LibvirtHypervisor:
         self._uri = uri
         self._host_settings = host_settings
         self._capacity = capacity
-        self._threads = ThreadPoolExecutor(THREADS, "libvirt")
+        self._default_pool = ThreadPoolExecutor(THREADS, "libvirt")
         self._slow_call_pool = ThreadPoolExecutor(SLOW_CALL_THREADS, "lasting")
         self._observe_pool = ThreadPoolExecutor(1, "look")
         self._statistics_pool = ThreadPoolExecutor(1, "measure")
@@ -106,7 +106,7 @@ class LibvirtHypervisor:
             except self._libvirt.libvirtError as error:
                 raise self._translate_error(error) from None
 
-        return await asyncio.get_running_loop().run_in_executor(pool or self._threads, guarded)
+        return await asyncio.get_running_loop().run_in_executor(pool or self._default_pool, guarded)
 
     def _translate_error(self, error: Any) -> RingstackError:
         code, message = error.get_error_code(), str(error.get_error_message())
@@ -117,18 +117,18 @@ class LibvirtHypervisor:
             return Refused("BadMachine", message)
         return Unavailable("Hypervisor", message)
 
-    def _open(self) -> Any:
+    def _connect(self) -> Any:
         if self._connection is None or not self._connection.isAlive():
             self._connection = self._libvirt.open(self._uri)
         return self._connection
 
     def _domain(self, server_id: str) -> Any:
-        return self._open().lookupByUUIDString(server_id)
+        return self._connect().lookupByUUIDString(server_id)
 
     def close(self) -> None:
         """Close the libvirt connection. The guests keep running."""
         for pool in (
-            self._threads,
+            self._default_pool,
             self._slow_call_pool,
             self._observe_pool,
             self._statistics_pool,
@@ -142,7 +142,7 @@ class LibvirtHypervisor:
 
     async def capacity(self) -> Capacity:
         """Return the host's capacity, including the hypervisor version."""
-        version = await self._run(lambda: self._open().getVersion(), self._observe_pool)
+        version = await self._run(lambda: self._connect().getVersion(), self._observe_pool)
         return Capacity(
             **{
                 **{name: getattr(self._capacity, name) for name in Capacity.__struct_fields__},
@@ -155,7 +155,7 @@ class LibvirtHypervisor:
 
         def observe_domains() -> dict[str, Observed]:
             observed = {}
-            for domain in self._open().listAllDomains():
+            for domain in self._connect().listAllDomains():
                 try:
                     guest = self._observed(domain)
                 except self._libvirt.libvirtError as error:
@@ -182,7 +182,7 @@ class LibvirtHypervisor:
         nowait_flag = libvirt.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT
 
         def measure() -> dict[str, dict[str, Any]]:
-            records = self._open().getAllDomainStats(stat_groups, nowait_flag)
+            records = self._connect().getAllDomainStats(stat_groups, nowait_flag)
             return {domain.UUIDString(): stats for domain, stats in records}
 
         return await self._run(measure, self._statistics_pool)
@@ -190,7 +190,7 @@ class LibvirtHypervisor:
     def _observed(self, domain: Any) -> Observed:
         server_id = domain.UUIDString()
         devices = devices_of(domain.XMLDesc())
-        power = self._power(domain)
+        power = self._power_state(domain)
         return Observed(
             server_id,
             power,
@@ -199,7 +199,7 @@ class LibvirtHypervisor:
             started_us=self._started_us.get(server_id, 0),
         )
 
-    def _power(self, domain: Any) -> str:
+    def _power_state(self, domain: Any) -> str:
         libvirt, (state, reason) = self._libvirt, domain.state()
         if state in {
             libvirt.VIR_DOMAIN_RUNNING,
@@ -242,7 +242,7 @@ class LibvirtHypervisor:
                     "it (Debian's ovmf)"
                 )
                 raise Refused("NoFirmware", text)
-            self._open().defineXML(xml)
+            self._connect().defineXML(xml)
 
         await self._run(work)
 
@@ -262,7 +262,7 @@ class LibvirtHypervisor:
 
         def work() -> None:
             domain = self._domain(server_id)
-            if self._power(domain) == RUNNING:
+            if self._power_state(domain) == RUNNING:
                 domain.shutdown()
 
         await self._run(work, self._slow_call_pool)
@@ -288,7 +288,7 @@ class LibvirtHypervisor:
 
         def work() -> None:
             domain = self._domain(server_id)
-            if self._power(domain) == RUNNING:
+            if self._power_state(domain) == RUNNING:
                 domain.suspend()
 
         await self._run(work)
@@ -301,7 +301,7 @@ class LibvirtHypervisor:
 
         def work() -> None:
             domain = self._domain(server_id)
-            power = self._power(domain)
+            power = self._power_state(domain)
             if power == PAUSED:
                 domain.resume()
             elif power == SUSPENDED and domain.isActive():  # The guest initiated the suspend.
@@ -333,7 +333,7 @@ class LibvirtHypervisor:
             await self._run(lambda: self._destroy(server_id))
         self._started_us.pop(server_id, None)
         files = self._files(server_id)
-        await self._run(lambda: remove_files([*old_logs(files[0]), *files]))
+        await self._run(lambda: remove_files([*rotated_logs(files[0]), *files]))
 
     def _files(self, server_id: str) -> list[str]:
         """Return the paths of a guest's files on the host, with the serial log first."""
@@ -350,7 +350,7 @@ class LibvirtHypervisor:
 
     # -- Devices ----------------------------------------------------------------------------------
 
-    def _scope(self, domain: Any) -> int:
+    def _affect_flags(self, domain: Any) -> int:
         """Return flags that affect the definition and, if it runs, the live guest."""
         libvirt = self._libvirt
         live = libvirt.VIR_DOMAIN_AFFECT_LIVE if domain.isActive() else 0
@@ -360,12 +360,12 @@ class LibvirtHypervisor:
         def work() -> None:
             domain = self._domain(server_id)
             if device_xml(domain.XMLDesc(), kind, alias) is None:
-                domain.attachDeviceFlags(xml, self._scope(domain))
+                domain.attachDeviceFlags(xml, self._affect_flags(domain))
 
         await self._run(work)
 
     async def _detach(self, server_id: str, kind: str, alias: str) -> None:
-        """Request a device unplug and wait up to `UNPLUG_S` seconds for it.
+        """Request a device unplug and wait up to `UNPLUG_TIMEOUT_S` seconds for it.
 
         Raises:
             Unavailable: The guest has not released the device.
@@ -373,7 +373,7 @@ class LibvirtHypervisor:
 
         def request_detach() -> bool:
             domain = self._domain(server_id)
-            for flags, scope in self._scopes(domain):
+            for flags, scope in self._flags_per_scope(domain):
                 element = device_xml(domain.XMLDesc(flags), kind, alias)
                 if element is not None:
                     domain.detachDeviceFlags(element, scope)
@@ -384,13 +384,13 @@ class LibvirtHypervisor:
 
         if await self._run(request_detach):
             return
-        for _ in range(int(UNPLUG_S / UNPLUG_POLL_S)):
+        for _ in range(int(UNPLUG_TIMEOUT_S / UNPLUG_POLL_S)):
             await asyncio.sleep(UNPLUG_POLL_S)
             if await self._run(gone):
                 return
         raise Unavailable("StillPlugged", "the guest has not released the device yet")
 
-    def _scopes(self, domain: Any) -> list[tuple[int, int]]:
+    def _flags_per_scope(self, domain: Any) -> list[tuple[int, int]]:
         """Return (XML flags, modify flags) for the definition, then for the live guest."""
         libvirt = self._libvirt
         inactive = [(libvirt.VIR_DOMAIN_XML_INACTIVE, libvirt.VIR_DOMAIN_AFFECT_CONFIG)]
@@ -409,7 +409,7 @@ class LibvirtHypervisor:
             domain = self._domain(server_id)
             inactive_xml = domain.XMLDesc(libvirt.VIR_DOMAIN_XML_INACTIVE)
             if device_xml(inactive_xml, "disk", disk.attachment_id) is None:
-                self._open().defineXML(with_disk(inactive_xml, disk))
+                self._connect().defineXML(with_disk(inactive_xml, disk))
             if (
                 domain.isActive()
                 and device_xml(domain.XMLDesc(), "disk", disk.attachment_id) is None
@@ -451,7 +451,7 @@ class LibvirtHypervisor:
 
         def read() -> bytes:
             self._domain(server_id)
-            return last_bytes([*old_logs(path), path], LOG_BYTES)
+            return last_bytes([*rotated_logs(path), path], LOG_BYTES)
 
         return await self._run(read)
 
@@ -471,7 +471,7 @@ class LibvirtHypervisor:
         """Return a screenshot in PPM format."""
 
         def work() -> bytes:
-            stream = self._open().newStream()
+            stream = self._connect().newStream()
             self._domain(server_id).screenshot(stream, 0)
             chunks: list[bytes] = []
             stream.recvAll(lambda _stream, data, _opaque: chunks.append(bytes(data)), None)
@@ -485,7 +485,7 @@ class LibvirtHypervisor:
 
         def work() -> None:
             domain = self._domain(server_id)
-            domain.agentSetResponseTimeout(AGENT_S)
+            domain.agentSetResponseTimeout(GUEST_AGENT_TIMEOUT_S)
             domain.setUserPassword(user, password, 0)
 
         await self._run(work, self._slow_call_pool)
@@ -505,7 +505,7 @@ class LibvirtHypervisor:
 
         def work() -> int:
             domain = self._domain(server_id)
-            if self._power(domain) in {STOPPED, CRASHED}:
+            if self._power_state(domain) in {STOPPED, CRASHED}:
                 return 0
             domain.agentSetResponseTimeout(THAW_TIMEOUT_S)
             return int(domain.fsThaw())
@@ -519,13 +519,13 @@ class LibvirtHypervisor:
             domain = self._domain(server_id)
             _, maximum_kib, used_kib, count, busy_ns = domain.info()
             devices = devices_of(domain.XMLDesc())
-            power, active = self._power(domain), domain.isActive()
+            power, active = self._power_state(domain), domain.isActive()
             disks = [target_of(domain.XMLDesc(), attachment_id) for attachment_id in devices.disks]
             stats = [domain.blockStats(disk) if active else (0, 0, 0, 0, 0) for disk in disks]
             return {
                 "state": power if power in {RUNNING, PAUSED, CRASHED} else "shutdown",
                 "driver": "libvirt",
-                "hypervisor": self._host_settings.kind,
+                "hypervisor": self._host_settings.virt_type,
                 "hypervisor_os": "linux",
                 "uptime": self._uptime_s(server_id) if active else 0,
                 "config_drive": Path(

@@ -15,7 +15,7 @@ from typing import Any
 
 from core.errors import Unavailable
 
-DEBIAN = Path("/usr/lib/python3/dist-packages")
+DEBIAN_PACKAGES_DIR = Path("/usr/lib/python3/dist-packages")
 PACKAGE = "python3-libvirt"
 
 
@@ -42,7 +42,12 @@ def _load_from_debian(name: str) -> None:
     """Import one module from Debian's system Python without extending `sys.path`."""
     suffixes = ("cpython-{}{}-x86_64-linux-gnu.so".format(*sys.version_info), "py")
     module_path = next(
-        (DEBIAN / f"{name}.{suffix}" for suffix in suffixes if (DEBIAN / f"{name}.{suffix}").exists()), None
+        (
+            DEBIAN_PACKAGES_DIR / f"{name}.{suffix}"
+            for suffix in suffixes
+            if (DEBIAN_PACKAGES_DIR / f"{name}.{suffix}").exists()
+        ),
+        None,
     )
     spec = (
         None if module_path is None else importlib.util.spec_from_file_location(name, module_path)

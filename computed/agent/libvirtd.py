@@ -28,14 +28,14 @@ from core.real import make_directory, write_durably
 
 log = logging.getLogger("ringstack.compute")
 
-PROGRAM = "libvirtd"
-LOGGER = "virtlogd"
-START_S = 20.0
+LIBVIRTD = "libvirtd"
+VIRTLOGD = "virtlogd"
+START_TIMEOUT_S = 20.0
 POLL_S = 0.05
-STOP_S = 10.0
+STOP_TIMEOUT_S = 10.0
 SUPERVISE_EVERY_S = 5.0
 LOG_BYTES_MAX = 2 << 20  # Size at which a guest's log is rotated.
-LOGS_OLD = 1  # Number of rotated logs to keep.
+LOG_BACKUPS = 1  # Number of rotated logs to keep.
 DAEMON_LOG_BYTES_MAX = 8 << 20
 REQUESTS_MAX = 16  # Concurrent requests per client. Some of them block on guests.
 # Private directories that are mounted over libvirt's standard ones.
@@ -45,7 +45,7 @@ CACHE = Path("/var/cache/ringstack/libvirt")
 # $1 is the private directory and $2 is the cache. Only paths are passed in, and only as arguments.
 # The script first unmounts the host's file systems, except the one that holds $1, because this
 # namespace would keep them busy.
-SCRIPT = """
+START_SCRIPT = """
 set -eu
 while read -r source place kind rest; do
   case "$place" in /|/usr|/var|/boot|/etc|/home|/proc*|/sys*|/dev*) continue;; esac
@@ -76,16 +76,16 @@ seccomp_sandbox = 1
 """
 
 
-LOGGER_CONF = f"""\
+VIRTLOGD_CONF = f"""\
 max_clients = 1024
 max_size = {LOG_BYTES_MAX}
-max_backups = {LOGS_OLD}
+max_backups = {LOG_BACKUPS}
 """
 
 
-def old_logs(path: str) -> list[str]:
+def rotated_logs(path: str) -> list[str]:
     """Return the paths of a log's rotated files, oldest first."""
-    return [f"{path}.{number}" for number in reversed(range(LOGS_OLD))]
+    return [f"{path}.{number}" for number in reversed(range(LOG_BACKUPS))]
 
 
 class Libvirtd:
@@ -107,7 +107,7 @@ class Libvirtd:
         """Return the PID of libvirtd, or 0 if it is not running."""
         return _running_pid(self._pid_file)
 
-    def _settings(self, host_uuid: str) -> dict[Path, bytes]:
+    def _config_files(self, host_uuid: str) -> dict[Path, bytes]:
         libvirtd_conf = (
             f'unix_sock_dir = "{self._directory}/sock"\n'
             'auth_unix_ro = "none"\nauth_unix_rw = "none"\n'
@@ -118,7 +118,7 @@ class Libvirtd:
         texts = {
             "qemu.conf": QEMU_CONF,
             "libvirtd.conf": libvirtd_conf,
-            "virtlogd.conf": LOGGER_CONF,
+            "virtlogd.conf": VIRTLOGD_CONF,
         }
         return {self._directory / "etc" / name: text.encode() for name, text in texts.items()}
 
@@ -127,7 +127,7 @@ class Libvirtd:
 
         A libvirtd with another configuration is stopped first. Guests and their logs keep running.
         """
-        settings = self._settings(host_uuid)
+        settings = self._config_files(host_uuid)
         if all(path.exists() and path.read_bytes() == text for path, text in settings.items()):
             return
         await _stop_daemon(self._pid_file)
@@ -159,7 +159,7 @@ class Libvirtd:
         Raises:
             Unavailable: A program is missing or a daemon does not start.
         """
-        programs = (PROGRAM, LOGGER, "nsenter", "unshare")
+        programs = (LIBVIRTD, VIRTLOGD, "nsenter", "unshare")
         missing = [name for name in programs if shutil.which(name) is None]
         if missing:
             raise Unavailable("NoLibvirt", f"guests need {', '.join(missing)}")
@@ -170,17 +170,17 @@ class Libvirtd:
             await self._spawn(
                 *enter,
                 *("unshare", "--mount", "--propagation", "private"),
-                *("sh", "-c", SCRIPT, "libvirtd", str(self._directory), str(CACHE)),
+                *("sh", "-c", START_SCRIPT, "libvirtd", str(self._directory), str(CACHE)),
             )
-            await self._wait(lambda: self.socket.exists() and self.pid() > 0, PROGRAM)
+            await self._wait_until_ready(lambda: self.socket.exists() and self.pid() > 0, LIBVIRTD)
         if not _running_pid(self._logger_pid_file):
             socket = self._directory / "run" / "virtlogd-sock"
             socket.unlink(missing_ok=True)
             await self._spawn(
-                *("nsenter", f"--target={self.pid()}", "--mount", "--net", LOGGER),
+                *("nsenter", f"--target={self.pid()}", "--mount", "--net", VIRTLOGD),
                 *("-f", "/etc/libvirt/virtlogd.conf", "-p", str(self._logger_pid_file)),
             )
-            await self._wait(socket.exists, LOGGER)
+            await self._wait_until_ready(socket.exists, VIRTLOGD)
 
     async def _spawn(self, *command: str) -> None:
         """Start a detached process that outlives the agent."""
@@ -194,8 +194,8 @@ class Libvirtd:
                 start_new_session=True,
             )
 
-    async def _wait(self, is_ready: Callable[[], bool], program: str) -> None:
-        for _ in range(int(START_S / POLL_S)):
+    async def _wait_until_ready(self, is_ready: Callable[[], bool], program: str) -> None:
+        for _ in range(int(START_TIMEOUT_S / POLL_S)):
             if is_ready():
                 return
             await asyncio.sleep(POLL_S)
@@ -235,13 +235,13 @@ def _running_pid(pid_file: Path) -> int:
 
 
 async def _stop_daemon(pid_file: Path) -> None:
-    """Stop a daemon with SIGTERM, and with SIGKILL after `STOP_S` seconds."""
+    """Stop a daemon with SIGTERM, and with SIGKILL after `STOP_TIMEOUT_S` seconds."""
     pid = _running_pid(pid_file)
     if not pid:
         return
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, signal.SIGTERM)
-    for _ in range(int(STOP_S / POLL_S)):
+    for _ in range(int(STOP_TIMEOUT_S / POLL_S)):
         if not _running_pid(pid_file):
             return
         await asyncio.sleep(POLL_S)

@@ -33,20 +33,20 @@ from core.real import write_durably
 
 log = logging.getLogger("ringstack.compute")
 
-POLL_S = 20.0
+LONG_POLL_S = 20.0
 OBSERVE_EVERY_S = 1.0  # Poll interval for unannounced changes, such as a guest powering itself off.
 HEARTBEAT_S = 5.0
 # The first retries are quick, because the network agent may still be creating the guest's
 # interface.
 RETRY_S = (0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
-OFFLINE_S = 0.5
+OFFLINE_RETRY_S = 0.5
 # Minimum intervals between restarts of a guest that keeps crashing.
-RESTART_S = (0.0, 5.0, 20.0, 60.0, 300.0)
+RESTART_BACKOFF_S = (0.0, 5.0, 20.0, 60.0, 300.0)
 STABLE_UPTIME_S = 600.0  # A guest that has run this long resets its restart backoff.
 BOOT_S = 10.0  # How long a booting guest keeps an emulated CPU busy.
 
 
-class Api(Protocol):
+class ComputeApi(Protocol):
     """The Compute API operations that the agent uses."""
 
     async def poll_desired_state(self, last_version: str, wait_s: float) -> DesiredHostState:
@@ -74,7 +74,7 @@ class CommandLog:
         if path.exists():
             self.done = msgspec.json.decode(path.read_bytes(), type=dict[str, int])
         self._stored = dict(self.done)  # The contents last written to the file.
-        self._fault = ""
+        self._last_error = ""
 
     def record_completed(self, server_id: str, command: int) -> None:
         """Record a command as completed. Call this before reporting it."""
@@ -96,11 +96,11 @@ class CommandLog:
             write_durably(self._path, msgspec.json.encode(self.done))
         except OSError as error:
             # Log each error only once, because logs also need disk space.
-            if self._fault != (fault := str(error)):
+            if self._last_error != (fault := str(error)):
                 log.error("%s cannot be written: %s", self._path, fault)
-            self._fault = fault
+            self._last_error = fault
         else:
-            self._stored, self._fault = dict(self.done), ""
+            self._stored, self._last_error = dict(self.done), ""
 
 
 class _Fault(msgspec.Struct):
@@ -133,7 +133,7 @@ class Agent:
         self,
         host: str,
         hypervisor: Hypervisor,
-        api: Api,
+        api: ComputeApi,
         commands: CommandLog,
         *,
         boots_max: int | None = None,
@@ -144,7 +144,7 @@ class Agent:
         self._commands = commands
         self._boots_max = boots_max
         self._nvram = memory
-        self._power = {
+        self._power_actions = {
             reconcile.START: hypervisor.start,
             reconcile.STOP: hypervisor.stop,
             reconcile.PAUSE: hypervisor.pause,
@@ -154,7 +154,7 @@ class Agent:
         self._stopped_ids: set[str] = set()  # IDs of the servers whose desired state is stopped.
         self._has_desired_state = False  # True once a desired state has been received.
         self._woken = asyncio.Event()
-        self._running: dict[str, asyncio.Task[None]] = {}
+        self._step_tasks: dict[str, asyncio.Task[None]] = {}
         self._faults: dict[str, _Fault] = {}
         self._restarts: dict[str, _Restart] = {}
         self._shutdown_requested_s: dict[
@@ -181,12 +181,12 @@ class Agent:
     async def _poll_desired_state_forever(self) -> None:
         while True:
             try:
-                desired = await self._api.poll_desired_state(self._desired.version, POLL_S)
+                desired = await self._api.poll_desired_state(self._desired.version, LONG_POLL_S)
             except RingstackError as error:
                 log.info(
                     "could not fetch the desired state from the Compute API: %s", error.message
                 )
-                await asyncio.sleep(OFFLINE_S)
+                await asyncio.sleep(OFFLINE_RETRY_S)
                 continue
             if desired.version != self._desired.version or not self._has_desired_state:
                 self._desired, self._has_desired_state = desired, True
@@ -204,12 +204,12 @@ class Agent:
                 await self.reconcile_once()
             except RingstackError as error:
                 log.warning("a hypervisor or API call failed: %s", error.message)
-                await asyncio.sleep(OFFLINE_S)
+                await asyncio.sleep(OFFLINE_RETRY_S)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._pause_s()):
+                async with asyncio.timeout(self._next_pass_delay_s()):
                     await self._woken.wait()
 
-    def _pause_s(self) -> float:
+    def _next_pass_delay_s(self) -> float:
         now_s = asyncio.get_running_loop().time()
         next_retry_s = min(
             (fault.after_s for fault in self._faults.values()), default=now_s + OBSERVE_EVERY_S
@@ -218,14 +218,16 @@ class Agent:
 
     async def reconcile_once(self) -> None:
         """Run one reconcile pass: observe, start the needed steps and report changes."""
-        version, busy = self._desired.version, set(self._running)
+        version, busy = self._desired.version, set(self._step_tasks)
         self._observed = await self._hypervisor.observe()
         self._commands.store()
         if self._has_desired_state:  # Take no action before the first desired state has arrived.
-            self._begin(reconcile.steps(self._desired, self._observed, self._commands.done))
-        await self._send_report(version, busy | self._running.keys())
+            self._start_steps(
+                reconcile.plan_steps(self._desired, self._observed, self._commands.done)
+            )
+        await self._send_report(version, busy | self._step_tasks.keys())
 
-    def _begin(self, pending_steps: list[reconcile.Step]) -> None:
+    def _start_steps(self, pending_steps: list[reconcile.Step]) -> None:
         now_s = asyncio.get_running_loop().time()
         plans: dict[str, list[reconcile.Step]] = {}
         for step in pending_steps:
@@ -238,15 +240,15 @@ class Agent:
             del self._shutdown_requested_s[server_id]
         for server_id in self._restarts.keys() - self._observed.keys():
             del self._restarts[server_id]
-        for server_id in self._faults.keys() - plans.keys() - self._running.keys():
+        for server_id in self._faults.keys() - plans.keys() - self._step_tasks.keys():
             del self._faults[server_id]
         for server_id, plan in plans.items():
             fault = self._faults.get(server_id)
-            if server_id in self._running or (fault is not None and fault.after_s > now_s):
+            if server_id in self._step_tasks or (fault is not None and fault.after_s > now_s):
                 continue
-            if not self._is_restart(server_id, plan) or self._may_restart(server_id, now_s):
+            if not self._is_restart(server_id, plan) or self._try_record_restart(server_id, now_s):
                 task = asyncio.create_task(self._run_steps(server_id, plan))
-                self._running[server_id] = task
+                self._step_tasks[server_id] = task
 
     def _is_restart(self, server_id: str, plan: list[reconcile.Step]) -> bool:
         """Return True if the plan restarts a crashed guest without an explicit command."""
@@ -254,7 +256,7 @@ class Agent:
         starts = any(step.verb == reconcile.START and not step.command for step in plan)
         return guest is not None and guest.power == CRASHED and starts
 
-    def _may_restart(self, server_id: str, now_s: float) -> bool:
+    def _try_record_restart(self, server_id: str, now_s: float) -> bool:
         """Return True and record the restart if backoff and the boot limit allow it."""
         booting = sum(now_s - restart.at_s < BOOT_S for restart in self._restarts.values())
         if self._boots_max is not None and booting >= self._boots_max:
@@ -262,7 +264,7 @@ class Agent:
         last, count = self._restarts.get(server_id), 0
         if last is not None and now_s - last.at_s <= STABLE_UPTIME_S:
             count, last.before = last.count, None
-            if now_s - last.at_s < RESTART_S[min(count, len(RESTART_S) - 1)]:
+            if now_s - last.at_s < RESTART_BACKOFF_S[min(count, len(RESTART_BACKOFF_S) - 1)]:
                 return False
         self._restarts[server_id] = _Restart(now_s, count + 1, last)
         log.warning("server %s ended by itself and is started again", server_id)
@@ -298,7 +300,7 @@ class Agent:
         else:
             self._faults.pop(server_id, None)
         finally:
-            self._running.pop(server_id, None)
+            self._step_tasks.pop(server_id, None)
             self._woken.set()
 
     async def _run_step(self, step: reconcile.Step) -> None:
@@ -311,7 +313,7 @@ class Agent:
                 await hypervisor.define(step.domain)
             case reconcile.DESTROY:
                 if self._nvram is not None:
-                    await self._nvram.store(server_id)
+                    await self._nvram.upload(server_id)
                 await hypervisor.destroy(server_id)
             case reconcile.ATTACH_DISK if step.disk is not None:
                 await hypervisor.attach_disk(server_id, step.disk)
@@ -330,7 +332,7 @@ class Agent:
             case reconcile.DONE:
                 return
             case verb:
-                await self._power[verb](server_id)
+                await self._power_actions[verb](server_id)
 
     async def _shut_down(self, server_id: str, stop_s: int) -> None:
         """Request a shutdown once, and power the guest off after `stop_s` seconds."""

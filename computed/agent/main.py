@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from computed.agent import acceleration
-from computed.agent.api_client import LinkedApi
+from computed.agent.api_client import ComputeApiClient
 from computed.agent.domain_xml import HostSettings
 from computed.agent.freezer import Freezer
 from computed.agent.libvirt_driver import LibvirtHypervisor
@@ -23,7 +23,7 @@ from computed.agent.libvirtd import Libvirtd
 from computed.agent.loop import Agent, CommandLog
 from computed.agent.meters import measure_forever, open_meters
 from computed.agent.nvram import NvramStore
-from computed.agent.outbox import METERS
+from computed.agent.outbox import OUTBOX_DIR
 from computed.agent.paths import HostPaths
 from computed.agent.rpc import AgentRpc, listen
 from computed.contract import Capacity
@@ -64,23 +64,25 @@ async def serve(data: Path) -> None:
     config = installation.config()
     paths = HostPaths.of(installation, config)
     env = RealEnv()
-    make_directory(paths.machines)
+    make_directory(paths.guest_dir)
     await ensure(host_namespace(installation))
     libvirtd = Libvirtd(paths.directory, host_namespace(installation))
     host_uuid = paths.host_uuid(env)
-    virt_type, _ = await asyncio.gather(acceleration.detect_accelerator(), libvirtd.start(host_uuid))
-    host_settings = HostSettings(virt_type, str(paths.machines))
+    virt_type, _ = await asyncio.gather(
+        acceleration.detect_accelerator(), libvirtd.start(host_uuid)
+    )
+    host_settings = HostSettings(virt_type, str(paths.guest_dir))
     hypervisor = LibvirtHypervisor(env, libvirtd.uri, host_settings, capacity_of(paths, virt_type))
     link = ServiceLink.to_api(env, installation)
-    api = LinkedApi(link, paths.host, installation)
-    freezer = Freezer(lambda _: hypervisor, paths.machines)
+    api = ComputeApiClient(link, paths.host, installation)
+    freezer = Freezer(lambda _: hypervisor, paths.guest_dir)
     freezer.recover()
     rpc_server = await listen(
         env, installation, [paths.host], AgentRpc(env, lambda _: hypervisor, freezer)
     )
     boots_max = None if virt_type == "kvm" else os.cpu_count()
-    nvram = NvramStore(paths.machines, api)
-    commands = CommandLog(paths.commands)
+    nvram = NvramStore(paths.guest_dir, api)
+    commands = CommandLog(paths.command_log)
     agent = Agent(paths.host, hypervisor, api, commands, boots_max=boots_max, memory=nvram)
 
     metrics_port = await daemon.serve_metrics(
@@ -88,7 +90,7 @@ async def serve(data: Path) -> None:
     )
     daemon.report_ready({"metrics": metrics_port})
     log.info("guests run by %s", "the processor" if virt_type == "kvm" else "software emulation")
-    meters_dir, get_statistics = paths.directory / METERS, hypervisor.statistics
+    meters_dir, get_statistics = paths.directory / OUTBOX_DIR, hypervisor.statistics
     meters = partial(open_meters, env, paths.host, get_statistics, link, meters_dir, installation)
     tasks = [
         asyncio.create_task(agent.run_forever()),
@@ -97,7 +99,7 @@ async def serve(data: Path) -> None:
         asyncio.create_task(libvirtd.supervise(host_uuid)),
     ]
     stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
-    await daemon.while_running(stop_signal, tasks)
+    await daemon.wait_for_stop_or_failure(stop_signal, tasks)
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)

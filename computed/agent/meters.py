@@ -62,7 +62,7 @@ class MeterApi(Protocol):
         ...
 
 
-class LinkedMeterApi:
+class MetricApiClient:
     """Implementation of `MeterApi` over the machine's service link."""
 
     def __init__(self, link: ServiceLink, host: str) -> None:
@@ -105,7 +105,7 @@ def open_meters(
         Corrupt: The stored data is invalid.
     """
     outbox = Outbox(directory, env.wall_us() // SECOND_US)
-    api, key = LinkedMeterApi(link, host), node_key(installation)
+    api, key = MetricApiClient(link, host), node_key(installation)
     return Meters(env, host, statistics, api, outbox, key)
 
 
@@ -153,7 +153,7 @@ class Meters:
         self._cpu_samples: dict[str, CpuSample] = {}
         # Placeholder until the settings arrive from the API.
         self._settings = Settings(0, ())
-        self._settings_received, self._batched = asyncio.Event(), asyncio.Event()
+        self._settings_received, self._batch_queued = asyncio.Event(), asyncio.Event()
 
     async def run_forever(self) -> None:
         """Measure and send until cancelled."""
@@ -200,12 +200,12 @@ class Meters:
         outbox = self._outbox
         batch = Batch(self._host, outbox.number + 1, taken_us, outbox.digest, selected)
         outbox.add(sign(batch, self._key))
-        self._batched.set()
+        self._batch_queued.set()
 
     async def _send_forever(self) -> None:
         backoff_s = RETRY_S
         while True:
-            self._batched.clear()
+            self._batch_queued.clear()
             try:
                 await self.send()
             except (RingstackError, OSError) as error:
@@ -216,7 +216,7 @@ class Meters:
             backoff_s = RETRY_S
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SETTINGS_POLL_S):
-                    await self._batched.wait()
+                    await self._batch_queued.wait()
 
     async def send(self) -> None:
         """Deliver all queued batches, oldest first, or fetch the settings if none are queued.
@@ -225,7 +225,7 @@ class Meters:
             Unavailable: The API is unreachable.
             OSError: The outbox could not be accessed.
         """
-        oldest = self._outbox.first()
+        oldest = self._outbox.oldest()
         if oldest is None:
             self._apply_settings(await self._api.settings())
         while oldest is not None:
@@ -235,7 +235,7 @@ class Meters:
             except Refused as error:
                 log.error("batch %d was rejected: %s", number, error.message)
             self._outbox.remove(number)
-            oldest = self._outbox.first()
+            oldest = self._outbox.oldest()
 
     def _apply_settings(self, settings: Settings) -> None:
         self._settings = settings

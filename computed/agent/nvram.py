@@ -12,13 +12,13 @@ import zlib
 from pathlib import Path
 from typing import Protocol
 
-from computed.agent.domain_xml import VARIABLES, variables_path
+from computed.agent.domain_xml import NVRAM_SUFFIX, variables_path
 from core.errors import Corrupt, NotFound, RingstackError
 from core.real import write_durably
 
 log = logging.getLogger("ringstack.compute")
 
-EVERY_S = 30.0  # Interval of the periodic upload, which protects against host failure.
+UPLOAD_INTERVAL_S = 30.0  # Interval of the periodic upload, which protects against host failure.
 FILE_BYTES_MAX = 4 << 20  # The firmware's actual variable store is about half a MiB.
 
 
@@ -68,7 +68,7 @@ class NvramStore:
             except Corrupt as error:  # Most guests can boot without their saved variables.
                 log.warning("server %s begins with new firmware variables: %s", server_id, error)
 
-    async def store(self, server_id: str) -> None:
+    async def upload(self, server_id: str) -> None:
         """Upload a server's variables if they have changed, or raise Unavailable.
 
         This runs periodically and before a guest is destroyed.
@@ -89,15 +89,15 @@ class NvramStore:
         self._uploaded[server_id] = mtime_ns
 
     async def upload_forever(self) -> None:
-        """Upload all changed variable files every `EVERY_S` seconds."""
+        """Upload all changed variable files every `UPLOAD_INTERVAL_S` seconds."""
         while True:
-            await asyncio.sleep(EVERY_S)
-            names = {path.stem for path in self._directory.glob("*" + VARIABLES)}
+            await asyncio.sleep(UPLOAD_INTERVAL_S)
+            names = {path.stem for path in self._directory.glob("*" + NVRAM_SUFFIX)}
             for deleted_id in self._uploaded.keys() - names:
                 del self._uploaded[deleted_id]
             for server_id in sorted(names):
                 try:
-                    await self.store(server_id)
+                    await self.upload(server_id)
                 except (RingstackError, OSError) as error:
                     log.info("could not save the UEFI variables of server %s: %s", server_id, error)
 

@@ -17,19 +17,19 @@ from core.telemetry.batches import digest
 
 log = logging.getLogger("ringstack.compute")
 
-METERS = "meters"  # Name of the host's outbox directory.
+OUTBOX_DIR = "meters"  # Name of the host's outbox directory.
 BATCHES_MAX = 1500  # About one day at one batch per minute.
 BYTES_MAX = 256 << 20
-NUMBER = "[0-9]" * 12
-LOST = frozenset({errno.ENOENT, errno.EIO})
+NUMBER_GLOB = "[0-9]" * 12
+DATA_LOSS_ERRNOS = frozenset({errno.ENOENT, errno.EIO})
 # The last batch is kept after delivery, because the next batch includes its digest.
-SENT = ".sent"
+SENT_SUFFIX = ".sent"
 
 
 def last_acknowledged(directory: Path) -> int | None:
     """Return the number of a host's last batch if it was acknowledged, or else None."""
-    names = sorted(path.name for path in directory.glob(NUMBER + SENT))
-    return int(names[-1].removesuffix(SENT)) if names else None
+    names = sorted(path.name for path in directory.glob(NUMBER_GLOB + SENT_SUFFIX))
+    return int(names[-1].removesuffix(SENT_SUFFIX)) if names else None
 
 
 class Outbox:
@@ -42,15 +42,15 @@ class Outbox:
     def __init__(self, directory: Path, first: int) -> None:
         make_directory(directory)
         self._directory = directory
-        self._bytes: dict[int, int] = {}  # Sizes of the queued batches, by number, in order.
+        self._sizes: dict[int, int] = {}  # Sizes of the queued batches, by number, in order.
         self.number, self.digest = first - 1, b""  # Number and digest of the last batch.
-        self._sent: Path | None = None
-        paths = sorted(directory.glob(NUMBER + "*"))
+        self._sent_path: Path | None = None
+        paths = sorted(directory.glob(NUMBER_GLOB + "*"))
         for path in paths:
-            if path.suffix == SENT:
-                self._sent = path
+            if path.suffix == SENT_SUFFIX:
+                self._sent_path = path
             elif not path.suffix:
-                self._bytes[int(path.name)] = path.stat().st_size
+                self._sizes[int(path.name)] = path.stat().st_size
         if paths:
             self.number = int(paths[-1].name[:12])
             try:
@@ -66,38 +66,38 @@ class Outbox:
         number = self.number + 1
         write_durably(self._path(number), raw)
         self.number, self.digest = number, digest(raw)
-        self._bytes[number] = len(raw)
-        if self._sent is not None:
-            self._sent.unlink(missing_ok=True)
-            self._sent = None
-        while len(self._bytes) > BATCHES_MAX or sum(self._bytes.values()) > BYTES_MAX:
-            oldest = next(iter(self._bytes))
+        self._sizes[number] = len(raw)
+        if self._sent_path is not None:
+            self._sent_path.unlink(missing_ok=True)
+            self._sent_path = None
+        while len(self._sizes) > BATCHES_MAX or sum(self._sizes.values()) > BYTES_MAX:
+            oldest = next(iter(self._sizes))
             log.error("the measurement queue is full: batch %d was dropped", oldest)
             self.remove(oldest)
 
-    def first(self) -> tuple[int, bytes] | None:
+    def oldest(self) -> tuple[int, bytes] | None:
         """Return the number and data of the oldest queued batch, or None.
 
         A batch that the disk has lost is skipped. Any other OSError is raised.
         """
-        for number in list(self._bytes):
+        for number in list(self._sizes):
             try:
                 return number, self._path(number).read_bytes()
             except OSError as error:
-                if error.errno not in LOST:
+                if error.errno not in DATA_LOSS_ERRNOS:
                     raise
                 log.error("batch %d is lost: %s", number, error)
-                del self._bytes[number]
+                del self._sizes[number]
                 self._path(number).unlink(missing_ok=True)
         return None
 
     def remove(self, number: int) -> None:
         """Remove a batch that was delivered or permanently dropped."""
-        if self._bytes.pop(number, None) is None:
+        if self._sizes.pop(number, None) is None:
             return
         path = self._path(number)
         if number == self.number:
-            self._sent = path.with_suffix(SENT)
-            path.replace(self._sent)
+            self._sent_path = path.with_suffix(SENT_SUFFIX)
+            path.replace(self._sent_path)
         else:
             path.unlink(missing_ok=True)

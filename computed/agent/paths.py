@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from core.env import Env
-from core.installation import Config, Installation, reach_of
+from core.installation import Config, Installation, reachable_host
 from core.real import make_directory, write_durably
 
 DIRECTORY = "compute"
@@ -26,15 +26,15 @@ class HostPaths:
         """Return the paths for this machine, creating the compute directory."""
         directory = installation.data / DIRECTORY
         make_directory(directory)
-        return cls(config.node, reach_of(config), directory)
+        return cls(config.node, reachable_host(config), directory)
 
     @property
-    def machines(self) -> Path:
+    def guest_dir(self) -> Path:
         """The directory for guests' sockets, logs and config drives."""
         return self.directory / "m"
 
     @property
-    def commands(self) -> Path:
+    def command_log(self) -> Path:
         """The file that records completed commands."""
         return self.directory / "orders.json"
 

@@ -46,7 +46,7 @@ COMMAND_START, COMMAND_REBOOT, COMMAND_RESET, COMMAND_RESIZE = (
     "reset",
     "resize_disk",
 )
-IDLE = frozenset({PAUSED, SUSPENDED})
+PAUSED_OR_SUSPENDED = frozenset({PAUSED, SUSPENDED})
 # Device changes run before these verbs, because a paused or suspended guest cannot release a
 # device. All other power changes run first. They unblock a guest that does not release a device,
 # and a starting guest gets its devices from its definition.
@@ -69,7 +69,7 @@ class Step(msgspec.Struct, frozen=True):
     stop_s: int = 60
 
 
-def steps(
+def plan_steps(
     desired: DesiredHostState, observed: Mapping[str, Observed], done: Mapping[str, int]
 ) -> list[Step]:
     """Return the steps to run now for all servers.
@@ -152,7 +152,10 @@ def power_steps(
 
     `commands` holds the pending commands.
     """
-    server_id, last_command = desired.server_id, max((command.id for command in commands), default=0)
+    server_id, last_command = (
+        desired.server_id,
+        max((command.id for command in commands), default=0),
+    )
     kinds = {command.kind for command in commands}
     start = [Step(server_id, DEFINE, domain=domain), Step(server_id, START, command=last_command)]
     if desired.power == STOPPED:
@@ -163,18 +166,24 @@ def power_steps(
         return start
     if power == STOPPED:
         return start if kinds & {COMMAND_START, COMMAND_REBOOT, COMMAND_RESET} else []
-    if COMMAND_RESET in kinds or (COMMAND_REBOOT in kinds and power in IDLE):
+    if COMMAND_RESET in kinds or (COMMAND_REBOOT in kinds and power in PAUSED_OR_SUSPENDED):
         return [Step(server_id, STOP), *start]
     if COMMAND_REBOOT in kinds:  # Once the guest is off, the pending reboot command starts it.
         return [Step(server_id, SHUTDOWN, stop_s=desired.stop_s)]
     # A resize command is completed by its own step.
     last_command = 0 if COMMAND_RESIZE in kinds else last_command
-    if power == RUNNING and desired.power in IDLE:
-        return [Step(server_id, PAUSE if desired.power == PAUSED else SUSPEND, command=last_command)]
-    if power in IDLE and desired.power != power:
+    if power == RUNNING and desired.power in PAUSED_OR_SUSPENDED:
+        return [
+            Step(server_id, PAUSE if desired.power == PAUSED else SUSPEND, command=last_command)
+        ]
+    if power in PAUSED_OR_SUSPENDED and desired.power != power:
         return [Step(server_id, RESUME, domain=domain, command=last_command)]
     power_commands = [command for command in commands if command.kind != COMMAND_RESIZE]
-    return [Step(server_id, DONE, command=last_command)] if power_commands and COMMAND_RESIZE not in kinds else []
+    return (
+        [Step(server_id, DONE, command=last_command)]
+        if power_commands and COMMAND_RESIZE not in kinds
+        else []
+    )
 
 
 def stop_steps(desired: DesiredServer, power: str, last_command: int) -> list[Step]:

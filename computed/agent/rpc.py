@@ -27,7 +27,7 @@ from core.rpc.service_server import ServiceCalls
 
 PASSWORD_BYTES_MAX = 4096
 LEASE_BYTES_MAX = 64
-TYPED_BYTES_MAX = 1 << 20
+CONSOLE_INPUT_BYTES_MAX = 1 << 20
 
 
 class Password(msgspec.Struct, frozen=True):
@@ -46,7 +46,7 @@ class AgentRpc:
     def __init__(
         self, env: Env, hypervisor_of: Callable[[str], Hypervisor], freezer: Freezer | None = None
     ) -> None:
-        self._holder = hypervisor_of
+        self._hypervisor_of = hypervisor_of
         self._freezer = freezer or Freezer(hypervisor_of)
         self._consoles = ConsoleConnections(env)
 
@@ -65,7 +65,7 @@ class AgentRpc:
         kind, _, server_id = request.path.removeprefix("/").partition("/")
         if kind == "line":
             return await self._handle_console(request, server_id)
-        hypervisor = self._holder(server_id)
+        hypervisor = self._hypervisor_of(server_id)
         match request.method, kind:
             case "GET", "log":
                 return Response(200, (), await hypervisor.console_log(server_id))
@@ -74,7 +74,7 @@ class AgentRpc:
             case "GET", "diagnostics":
                 return _json(200, await hypervisor.diagnostics(server_id))
             case "POST", "password":
-                credentials = _password(await request.body.read_all(PASSWORD_BYTES_MAX))
+                credentials = _decode_password(await request.body.read_all(PASSWORD_BYTES_MAX))
                 await hypervisor.set_password(server_id, credentials.user, credentials.password)
                 return _json(200, {})
             case "POST", ("freeze" | "thaw"):
@@ -98,7 +98,7 @@ class AgentRpc:
         if request.method == "GET":
             return Response(200, (), await self._consoles.read(name))
         if request.method == "POST":
-            await self._consoles.write(name, await request.body.read_all(TYPED_BYTES_MAX))
+            await self._consoles.write(name, await request.body.read_all(CONSOLE_INPUT_BYTES_MAX))
         else:
             self._consoles.close(name)
         return Response(204)
@@ -122,7 +122,7 @@ async def listen(
     return server
 
 
-def _password(raw: bytes) -> Password:
+def _decode_password(raw: bytes) -> Password:
     try:
         return msgspec.json.decode(raw, type=Password)
     except msgspec.MsgspecError:

@@ -36,7 +36,7 @@ PASSWORD_BYTES_MAX = 1020
 FIRMWARE_BYTES_MAX = 1 << 20  # Fits a 0.5 MiB file encoded as JSON.
 
 
-class HostCalls:
+class HostAgentApi:
     """Handlers for requests from host agents."""
 
     def __init__(self, service: Service) -> None:
@@ -75,9 +75,9 @@ class HostCalls:
 
         Return when its version differs from the `seen` query parameter, or after `wait_s` seconds.
         """
-        host = _host(call)
+        host = _authorized_host(call)
         known_version = call.query.get("seen") or ""
-        remaining_s = _seconds(call.query.get("wait_s"))
+        remaining_s = _parse_wait_s(call.query.get("wait_s"))
         feed = self._service.desired_state_changed.of(host)
         while True:
             mark = feed.mark
@@ -92,7 +92,7 @@ class HostCalls:
 
     async def receive_report(self, call: ApiRequest) -> None:
         """Record the observed state that a host reports."""
-        host = _host(call)
+        host = _authorized_host(call)
         try:
             report = msgspec.json.decode(call.raw, type=HostReport)
         except msgspec.MsgspecError as error:
@@ -103,7 +103,7 @@ class HostCalls:
             host
         ]:  # Serialize reports per host, or an older report could overwrite a newer one.
             async with self._database.read() as db:
-                if not await observed_state.is_due(db, self._service, host, report):
+                if not await observed_state.needs_write(db, self._service, host, report):
                     return
             async with self._database.write() as db:
                 await observed_state.apply_report(db, self._service, host, report)
@@ -116,7 +116,7 @@ class HostCalls:
 
     async def save_firmware(self, call: ApiRequest) -> None:
         """Store a server's UEFI variables, as sent by its current host."""
-        _host(call)  # Reject unauthorized callers before parsing the body.
+        _authorized_host(call)  # Reject unauthorized callers before parsing the body.
         try:
             uefi_state = msgspec.json.decode(call.raw, type=FirmwareVariables)
         except msgspec.MsgspecError as error:
@@ -152,7 +152,9 @@ class HostCalls:
         )
         if document is None:
             raise Fault(404, "No metadata exists at this path.")
-        content_type = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
+        content_type = (
+            "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
+        )
         return ApiResponse(document, headers=(("Content-Type", content_type),))
 
     async def explain_scheduling(self, call: ApiRequest) -> dict[str, Any]:
@@ -205,15 +207,15 @@ class HostCalls:
             if row["password"]:
                 raise conflict("The password is already set.")
             text = call.raw.decode("utf-8", "replace")
-            await servers.change(db, self._service, row["id"], password=text)
+            await servers.update(db, self._service, row["id"], password=text)
         return ApiResponse(b"", headers=(("Content-Type", "text/plain"),))
 
 
-def _host(call: ApiRequest) -> str:
+def _authorized_host(call: ApiRequest) -> str:
     """Return the host in the path; raise Fault 403 unless the caller may act for it."""
     call.allow()
     host = call.variables["host"]
-    if not call.identity.speaks_for(host):
+    if not call.identity.may_act_for(host):
         raise forbidden("A host cannot act on behalf of another host.")
     return host
 
@@ -224,13 +226,13 @@ async def _server_id_on_caller_host(db: Connection, call: ApiRequest) -> str:
     Raises:
         Fault: 403 if the caller may not act for the host, or 404 if the server is not on it.
     """
-    host, server_id = _host(call), call.variables["server_id"]
+    host, server_id = _authorized_host(call), call.variables["server_id"]
     if (await servers.get(db, server_id))["host"] != host:
         raise Fault(404, "That server is not on this host.")
     return server_id
 
 
-def _seconds(text: str | None) -> float:
+def _parse_wait_s(text: str | None) -> float:
     try:
         return min(WAIT_S_MAX, max(0.0, float(text or 0)))
     except ValueError:

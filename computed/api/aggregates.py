@@ -34,7 +34,7 @@ CREATE = single_key_body(
 )
 UPDATE = single_key_body(
     "aggregate",
-    ObjectSchema({"name": trimmed_name, "availability_zone": ZONE}, more=False, least=1),
+    ObjectSchema({"name": trimmed_name, "availability_zone": ZONE}, more=False, min_properties=1),
 )
 HOST = ObjectSchema({"host": text(1, 255)}, ["host"], more=False)
 METADATA = ObjectSchema({"metadata": aggregate_metadata}, ["metadata"], more=False)
@@ -49,7 +49,11 @@ class Aggregates:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        base_path, item_path, rule = "/os-aggregates", "/os-aggregates/{aggregate_id}", f"{API}os-aggregates"
+        base_path, item_path, rule = (
+            "/os-aggregates",
+            "/os-aggregates/{aggregate_id}",
+            f"{API}os-aggregates",
+        )
         actions = [
             Action("add_host", f"{rule}:add_host", self.add_host, 200, HOST),
             Action("remove_host", f"{rule}:remove_host", self.remove_host, 200, HOST),
@@ -131,7 +135,7 @@ class Aggregates:
             body.pop(name)
         return {"aggregate": body}
 
-    async def _write(
+    async def _update_and_render(
         self, db: Connection, call: ApiRequest, row: Row, columns: Row
     ) -> dict[str, Any]:
         columns["updated_us"] = self._service.now_us()
@@ -153,7 +157,7 @@ class Aggregates:
             if fields.get("availability_zone"):
                 zone = {hosts.ZONE_KEY: fields["availability_zone"]}
                 columns["metadata"] = {**row["metadata"], **zone}
-            return await self._write(db, call, row, columns)
+            return await self._update_and_render(db, call, row, columns)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an aggregate, which must have no hosts."""
@@ -181,7 +185,7 @@ class Aggregates:
                         f"Cannot add host to aggregate {row['number']}. Reason: One or more "
                         f"hosts already in availability zone(s) ['{other_zone}']."
                     )
-            return await self._write(db, call, row, {"hosts": [*row["hosts"], name]})
+            return await self._update_and_render(db, call, row, {"hosts": [*row["hosts"], name]})
 
     async def remove_host(self, call: ApiRequest) -> dict[str, Any]:
         call.allow()
@@ -193,7 +197,7 @@ class Aggregates:
                     404, f"Cannot remove host {name[:80]} in aggregate {row['number']}: not found"
                 )
             remaining = [host for host in row["hosts"] if host != name]
-            return await self._write(db, call, row, {"hosts": remaining})
+            return await self._update_and_render(db, call, row, {"hosts": remaining})
 
     async def set_metadata(self, call: ApiRequest) -> dict[str, Any]:
         """Merge keys into an aggregate's metadata; a null value removes the key."""
@@ -203,7 +207,7 @@ class Aggregates:
             row = await self._row(db, call)
             merged = {**row["metadata"], **updates}
             merged = {key: value for key, value in merged.items() if value is not None}
-            return await self._write(db, call, row, {"metadata": merged})
+            return await self._update_and_render(db, call, row, {"metadata": merged})
 
     async def images(self, call: ApiRequest) -> None:
         """Reject image pre-caching, because hosts do not cache images."""
@@ -213,12 +217,12 @@ class Aggregates:
         raise not_implemented("Caching images on hosts: disks are read from the ring;")
 
 
-OLD_GROUP = ObjectSchema(
+GROUP_BEFORE_2_64 = ObjectSchema(
     {"name": trimmed_name, "policies": array(choice(*POLICIES), least=1, most=1)},
     ["name", "policies"],
     more=False,
 )
-NEW_GROUP = ObjectSchema(
+GROUP_SINCE_2_64 = ObjectSchema(
     {
         "name": trimmed_name,
         "policy": choice(*POLICIES),
@@ -272,7 +276,7 @@ class ServerGroups:
         return body
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        call.absence_is_open = True
+        call.not_found_is_public = True
         row = await rows.by_id(db, GROUPS, call.variables["group_id"])
         if row is None or (row["project_id"] != call.identity.project_id and not is_admin(call)):
             raise Fault(
@@ -304,7 +308,7 @@ class ServerGroups:
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         authorize_for_project(call)
         fields, version = call.part("server_group"), call.microversion
-        (NEW_GROUP if version >= (2, 64) else OLD_GROUP)(fields, "server_group")
+        (GROUP_SINCE_2_64 if version >= (2, 64) else GROUP_BEFORE_2_64)(fields, "server_group")
         policy = fields.get("policy") or fields["policies"][0]
         if policy.startswith("soft") and version < (2, 15):
             raise bad_request("Invalid input for field 'policies': it begins with version 2.15")

@@ -31,7 +31,7 @@ from core.sql.rows import Row
 from networkd.port_api import Port
 
 API = "os_compute_api:"
-ATTACH = single_key_body(
+ATTACH_VOLUME = single_key_body(
     "volumeAttachment",
     ObjectSchema(
         {
@@ -59,7 +59,7 @@ UPDATE = single_key_body(
         more=False,
     ),
 )
-PLUG = single_key_body(
+ATTACH_INTERFACE = single_key_body(
     "interfaceAttachment",
     ObjectSchema(
         {
@@ -108,7 +108,7 @@ class VolumeAttachments:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:index", self.list),
-                Route("POST", base_path, f"{rule}:create", self.attach, 200, ATTACH),
+                Route("POST", base_path, f"{rule}:create", self.attach, 200, ATTACH_VOLUME),
                 Route("GET", item_path, f"{rule}:show", self.show),
                 Route("PUT", item_path, f"{rule}:update", self.update, 202, UPDATE),
                 Route("DELETE", item_path, f"{rule}:delete", self.detach, 202),
@@ -159,7 +159,7 @@ class VolumeAttachments:
         """Create the disk row, the volume attachment and the job atomically."""
         row = await get_authorized_server(db, call)
         servers.check_unlocked(call, row)
-        servers.check(row, "attach_volume")
+        servers.check_state(row, "attach_volume")
         shelved = row["vm_state"] in {states.SHELVED, states.OFFLOADED}
         if shelved and call.microversion < (2, 20):
             raise conflict(
@@ -179,7 +179,7 @@ class VolumeAttachments:
         except Refused as error:
             raise bad_request(error.message) from None
         action = ActionStart("attach_volume", "disk.attach", row["task_state"])
-        await servers.begin(db, self._service, call, row, action, part_id=disk["id"])
+        await servers.start_action(db, self._service, call, row, action, part_id=disk["id"])
         return disk
 
     async def _new_disk(
@@ -204,14 +204,14 @@ class VolumeAttachments:
             used_devices = {"vda"}
         # Validate the requested device name but ignore it, as other virtio drivers do, because
         # guests name their own disks.
-        block_device_mappings.device_of(fields.get("device"))
+        block_device_mappings.parse_device_name(fields.get("device"))
         disk = create_request.disk_row(
             self._service,
             "volume",
             volume_id,
             volume_id=volume_id,
             size_gb=volume.size_gb,
-            device=create_request.free_device(used_devices),
+            device=create_request.next_device_name(used_devices),
             tag=fields.get("tag"),
             delete_with_server=as_bool(fields.get("delete_on_termination", False)),
             position=len(disk_rows),
@@ -230,19 +230,21 @@ class VolumeAttachments:
             if call.microversion < (2, 85):
                 raise bad_request("The old and new volume must be different.")
             delete_with_server = as_bool(fields.get("delete_on_termination", False))
-            await rows.update(db, servers.DISKS, disk["id"], {"delete_with_server": delete_with_server})
+            await rows.update(
+                db, servers.DISKS, disk["id"], {"delete_with_server": delete_with_server}
+            )
 
     async def detach(self, call: ApiRequest) -> None:
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            servers.check(row, "detach_volume")
+            servers.check_state(row, "detach_volume")
             disk = await self._disk(db, call, row)
             if disk["boot_index"] == 0:
                 raise Fault(403, f"Can't detach root device volume {disk['volume_id']}")
             await hotplug.cancel_pending_attach(db, self._service, row["id"], disk["id"])
             action = ActionStart("detach_volume", "disk.detach", row["task_state"])
-            await servers.begin(db, self._service, call, row, action, part_id=disk["id"])
+            await servers.start_action(db, self._service, call, row, action, part_id=disk["id"])
         self._service.wake()
 
 
@@ -274,7 +276,7 @@ class Interfaces:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:list", self.list),
-                Route("POST", base_path, f"{rule}:create", self.attach, 200, PLUG),
+                Route("POST", base_path, f"{rule}:create", self.attach, 200, ATTACH_INTERFACE),
                 Route("GET", item_path, f"{rule}:show", self.show),
                 Route("DELETE", item_path, f"{rule}:delete", self.detach, 202),
             ]
@@ -321,8 +323,8 @@ class Interfaces:
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            servers.check(row, "attach_interface")
-            servers.check_placed(row)
+            servers.check_state(row, "attach_interface")
+            servers.check_on_host(row)
             nic_rows = await servers.get_nics(db, row["id"])
             nic = await self._requested_nic(db, call, row, fields)
             nic |= {"server_id": row["id"], "position": len(nic_rows), "tag": fields.get("tag")}
@@ -333,7 +335,7 @@ class Interfaces:
                 raise bad_request(error.message) from None
             nic |= {"port_id": port.id, "mac": port.mac, "network_id": port.network_id}
             action = ActionStart("attach_interface", "nic.attach", row["task_state"], 120)
-            await servers.begin(db, self._service, call, row, action, part_id=nic["id"])
+            await servers.start_action(db, self._service, call, row, action, part_id=nic["id"])
         self._service.wake()
         return {"interfaceAttachment": render_interface(call, nic, port)}
 
@@ -366,9 +368,9 @@ class Interfaces:
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            servers.check(row, "detach_interface")
+            servers.check_state(row, "detach_interface")
             nic = await self._nic(db, call, row)
             await hotplug.cancel_pending_attach(db, self._service, row["id"], nic["id"])
             action = ActionStart("detach_interface", "nic.detach", row["task_state"], 120)
-            await servers.begin(db, self._service, call, row, action, part_id=nic["id"])
+            await servers.start_action(db, self._service, call, row, action, part_id=nic["id"])
         self._service.wake()

@@ -26,7 +26,7 @@ def version(call: ApiRequest) -> dict[str, Any]:
     }
 
 
-def old_version(call: ApiRequest) -> dict[str, Any]:
+def legacy_version(call: ApiRequest) -> dict[str, Any]:
     """Return the discovery entry for version 2, which is 2.1 without microversions."""
     return {
         "id": "v2.0",
@@ -48,15 +48,17 @@ class Discovery:
         ]
         for base_path in ("/v2.1", "/v2.1/{url_project}"):
             route_list.append(Route("GET", f"{base_path}/extensions", OWN, self.extensions))
-            route_list.append(Route("GET", f"{base_path}/extensions/{{alias}}", OWN, self.extension))
+            route_list.append(
+                Route("GET", f"{base_path}/extensions/{{alias}}", OWN, self.extension)
+            )
         return route_list
 
     async def all_versions(self, call: ApiRequest) -> dict[str, Any]:
-        return {"versions": [old_version(call), version(call)]}
+        return {"versions": [legacy_version(call), version(call)]}
 
     async def show_version(self, call: ApiRequest) -> dict[str, Any]:
         """Return the discovery document for version 2.1, or for 2.0 on the legacy path."""
-        body = old_version(call) if "old" in call.request.context else version(call)
+        body = legacy_version(call) if "old" in call.request.context else version(call)
         body["links"].append(
             {"rel": "describedby", "type": "text/html", "href": "https://docs.openstack.org/"}
         )
@@ -71,17 +73,17 @@ class Discovery:
     async def extensions(self, call: ApiRequest) -> dict[str, Any]:
         """List the version 2 extensions, all of which are built into 2.1."""
         del call
-        return {"extensions": [entry(alias, name) for alias, name in EXTENSIONS.items()]}
+        return {"extensions": [render_extension(alias, name) for alias, name in EXTENSIONS.items()]}
 
     async def extension(self, call: ApiRequest) -> dict[str, Any]:
         """Show one extension by alias."""
         alias = call.variables["alias"]
         if alias not in EXTENSIONS:
             raise Fault(404, f"There is no extension {alias[:80]}.")
-        return {"extension": entry(alias, EXTENSIONS[alias])}
+        return {"extension": render_extension(alias, EXTENSIONS[alias])}
 
 
-def entry(alias: str, name: str) -> dict[str, Any]:
+def render_extension(alias: str, name: str) -> dict[str, Any]:
     """Return the API representation of an extension."""
     return {
         "alias": alias,

@@ -30,7 +30,7 @@ SPEC_KEY = re.compile(r"[a-zA-Z0-9_:. -]{1,255}")
 FACTOR_MAX = 3.40282e38
 
 
-def factor(value: Any, where: str) -> None:
+def validate_factor(value: Any, where: str) -> None:
     """Validate that the value is a positive number."""
     try:
         number = float(value)
@@ -40,7 +40,7 @@ def factor(value: Any, where: str) -> None:
         raise invalid_field(where, value, "is not a positive number")
 
 
-def flavor_id(value: Any, where: str) -> None:
+def validate_flavor_id(value: Any, where: str) -> None:
     """Validate a flavor ID, which is a string or an integer."""
     if isinstance(value, int) and not isinstance(value, bool):
         return
@@ -48,7 +48,7 @@ def flavor_id(value: Any, where: str) -> None:
         raise invalid_field(where, value, "is not a flavor id")
 
 
-def specs(value: Any, where: str) -> None:
+def validate_extra_specs(value: Any, where: str) -> None:
     """Validate extra specs.
 
     Keys consist of letters, digits, spaces and `_:.-`. Values are strings or numbers of at most 255
@@ -69,29 +69,29 @@ def specs(value: Any, where: str) -> None:
             raise invalid_field(f"{where}.{key}", item, "is not text of at most 255 characters")
 
 
-NEW = ObjectSchema(
+NEW_FLAVOR = ObjectSchema(
     {
         "name": trimmed_name,
-        "id": nullable(flavor_id),
+        "id": nullable(validate_flavor_id),
         "ram": integer(1, INT_MAX),
         "vcpus": integer(1, INT_MAX),
         "disk": integer(0, INT_MAX),
         "OS-FLV-EXT-DATA:ephemeral": integer(0, INT_MAX),
         "swap": integer(0, INT_MAX),
-        "rxtx_factor": factor,
+        "rxtx_factor": validate_factor,
         "os-flavor-access:is_public": flag,
         "description": nullable(text(0, 65535)),
     },
     ["name", "ram", "vcpus", "disk"],
     more=False,
 )
-CREATE = single_key_body("flavor", NEW)
+CREATE = single_key_body("flavor", NEW_FLAVOR)
 UPDATE = single_key_body(
     "flavor", ObjectSchema({"description": nullable(text(0, 65535))}, ["description"], more=False)
 )
-SPECS = single_key_body("extra_specs", specs)
+SPECS = single_key_body("extra_specs", validate_extra_specs)
 PROJECT = ObjectSchema({"tenant": text(1, 255)}, ["tenant"], more=False)
-SORTS = {
+SORT_COLUMNS = {
     "flavorid": "id",
     "id": "id",
     "name": "name",
@@ -162,19 +162,21 @@ class Flavors:
                 Route("GET", f"{base_path}/detail", f"{API}flavors", self.detail),
                 Route("POST", base_path, f"{manage}:create", self.create, 200, CREATE),
                 Route("GET", item_path, f"{API}flavors", self.show),
-                Route("PUT", item_path, f"{manage}:update", self.update, 200, UPDATE, since=(2, 55)),
+                Route(
+                    "PUT", item_path, f"{manage}:update", self.update, 200, UPDATE, since=(2, 55)
+                ),
                 Route("DELETE", item_path, f"{manage}:delete", self.delete, 202),
-                Route("GET", specs_path, f"{extra}:index", self.specs),
+                Route("GET", specs_path, f"{extra}:index", self.list_specs),
                 Route("POST", specs_path, f"{extra}:create", self.add_specs, 200, SPECS),
-                Route("GET", spec_path, f"{extra}:show", self.spec),
+                Route("GET", spec_path, f"{extra}:show", self.show_spec),
                 Route("PUT", spec_path, f"{extra}:update", self.set_spec, 200, any_object),
                 Route("DELETE", spec_path, f"{extra}:delete", self.remove_spec),
-                Route("GET", f"{item_path}/os-flavor-access", access, self.access),
+                Route("GET", f"{item_path}/os-flavor-access", access, self.list_access),
                 Actions("POST", f"{item_path}/action", actions).route,
             ]
         )
 
-    async def _visible(self, db: Connection, call: ApiRequest) -> Row:
+    async def _get_visible_flavor(self, db: Connection, call: ApiRequest) -> Row:
         row = await flavors.get(db, call.variables["flavor_id"])
         if not is_admin(call) and not await flavors.may_use(db, row, call.identity.project_id):
             raise Fault(404, f"Flavor {row['id']} could not be found.")
@@ -201,9 +203,9 @@ class Flavors:
         call.allow(of={"project_id": call.identity.project_id})
         key = call.query.get("sort_key") or "flavorid"
         direction = call.query.get("sort_dir") or "asc"
-        if key not in SORTS or direction not in {"asc", "desc"}:
+        if key not in SORT_COLUMNS or direction not in {"asc", "desc"}:
             raise bad_request(f"Invalid sort: {key[:80]} {direction[:80]}")
-        column = TABLE.c[SORTS[key]]
+        column = TABLE.c[SORT_COLUMNS[key]]
         order = [column.asc() if direction == "asc" else column.desc(), TABLE.c.id.asc()]
         statement = sa.select(TABLE).where(*self._conditions(call)).order_by(*order)
         async with self._database.read() as db:
@@ -265,7 +267,7 @@ class Flavors:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
-            return {"flavor": render_flavor(call, await self._visible(db, call))}
+            return {"flavor": render_flavor(call, await self._get_visible_flavor(db, call))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a flavor's description."""
@@ -283,11 +285,11 @@ class Flavors:
             row = await flavors.get(db, call.variables["flavor_id"])
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
-    async def specs(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_specs(self, call: ApiRequest) -> dict[str, Any]:
         """List a flavor's extra specs."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
-            return {"extra_specs": (await self._visible(db, call))["extra_specs"]}
+            return {"extra_specs": (await self._get_visible_flavor(db, call))["extra_specs"]}
 
     async def add_specs(self, call: ApiRequest) -> dict[str, Any]:
         """Add or overwrite extra specs."""
@@ -302,12 +304,12 @@ class Flavors:
             changes = {"extra_specs": {**row["extra_specs"], **new_specs}}
             await rows.update(db, TABLE, row["id"], changes)
 
-    async def spec(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_spec(self, call: ApiRequest) -> dict[str, Any]:
         """Show one extra spec."""
         call.allow(of={"project_id": call.identity.project_id})
         key = call.variables["key"]
         async with self._database.read() as db:
-            extra_specs = (await self._visible(db, call))["extra_specs"]
+            extra_specs = (await self._get_visible_flavor(db, call))["extra_specs"]
         if key not in extra_specs:
             raise Fault(404, f"Flavor has no extra specs with key {key[:80]}.")
         return {key: extra_specs[key]}
@@ -316,7 +318,7 @@ class Flavors:
         """Set one extra spec."""
         call.allow()
         key = call.variables["key"]
-        specs(call.body, "extra_specs")
+        validate_extra_specs(call.body, "extra_specs")
         if list(call.body) != [key]:
             raise bad_request("Request body and URI mismatch")
         new_specs = {key: str(call.body[key])}
@@ -346,7 +348,7 @@ class Flavors:
             ]
         }
 
-    async def access(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_access(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects that may use a private flavor."""
         call.allow()
         async with self._database.read() as db:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from computed.access import get_authorized_server, policy_target
 from computed.api.schemas import integer, name
-from computed.api.schemas import metadata as metadata_shape
+from computed.api.schemas import metadata as validate_metadata
 from computed.create import request as create_request
 from computed.db import quotas, servers
 from computed.db.servers import ActionStart
@@ -20,7 +20,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 API = "os_compute_api:"
-IMAGE_S = 3600
+IMAGE_DEADLINE_S = 3600
 CREATE_IMAGE = ObjectSchema({"name": text(1, 255), "metadata": any_object}, ["name"], more=False)
 BACKUP = ObjectSchema(
     {
@@ -57,9 +57,11 @@ class ImageActions:
             raise bad_request("Invalid input for field 'name'")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
-            await quotas.check_items(db, row["project_id"], "metadata_items", len(metadata))
-            metadata_shape(metadata, "metadata")
-            servers.check(row, "createImage")
+            await quotas.check_per_server_limit(
+                db, row["project_id"], "metadata_items", len(metadata)
+            )
+            validate_metadata(metadata, "metadata")
+            servers.check_state(row, "createImage")
             quiesce.check_possible(row)
             job_kind, job_params = "server.image", Row(quiesce=quiesce.applies_to(row))
             if not row["image_id"]:
@@ -72,8 +74,8 @@ class ImageActions:
             image_id = await create_request.create_queued_image(
                 db, self._service, call, row, fields["name"], metadata
             )
-            action = ActionStart("createImage", job_kind, "image_snapshot", IMAGE_S)
-            await servers.begin(
+            action = ActionStart("createImage", job_kind, "image_snapshot", IMAGE_DEADLINE_S)
+            await servers.start_action(
                 db, self._service, call, row, action, image_id=image_id, **job_params
             )
         self._service.wake()
@@ -99,19 +101,21 @@ class ImageActions:
         """Create a backup image, keeping only the newest `rotation` backups of its type."""
         fields = call.body["createBackup"]
         properties = {**(fields.get("metadata") or {}), "backup_type": fields["backup_type"]}
-        metadata_shape(fields.get("metadata") or {}, "metadata")
+        validate_metadata(fields.get("metadata") or {}, "metadata")
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
-            await quotas.check_items(db, row["project_id"], "metadata_items", len(properties))
-            servers.check(row, "createImage")
+            await quotas.check_per_server_limit(
+                db, row["project_id"], "metadata_items", len(properties)
+            )
+            servers.check_state(row, "createImage")
             if not row["image_id"]:
                 raise bad_request("Backup is not supported for volume-backed instances.")
             quiesce.check_possible(row)
             image_id = await create_request.create_queued_image(
                 db, self._service, call, row, fields["name"], properties, kind="backup"
             )
-            action = ActionStart("createBackup", "server.image", "image_backup", IMAGE_S)
+            action = ActionStart("createBackup", "server.image", "image_backup", IMAGE_DEADLINE_S)
             retention = {"backup_type": fields["backup_type"], "rotation": int(fields["rotation"])}
             backup_row = {
                 "id": image_id,
@@ -122,7 +126,7 @@ class ImageActions:
             }
             await rows.insert(db, servers.BACKUPS, backup_row)
             parameters = Row(image_id=image_id, backup=retention, quiesce=quiesce.applies_to(row))
-            await servers.begin(db, self._service, call, row, action, **parameters)
+            await servers.start_action(db, self._service, call, row, action, **parameters)
         self._service.wake()
         if call.microversion >= (2, 45):
             return ApiResponse({"image_id": image_id}, 202)

@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 from computed.access import caller_project
 from computed.api import listing
 from computed.api.paths import links, with_project_variants
-from computed.api.proxies import API, UNTIL, ProxyClient, body_or_fault
+from computed.api.proxies import API, LAST_PROXY_VERSION, ProxyClient, body_or_fault
 from computed.api.schemas import metadata, single_key_body
 from computed.service import Service
 from core.api.call import ApiRequest
@@ -25,8 +25,8 @@ IMAGE_STATUSES = {
     "deleted": "DELETED",
     "pending_delete": "DELETED",
 }
-OPEN_STATUSES = {"ACTIVE": "active", "SAVING": "saving", "DELETED": "deleted"}
-PATCH = "application/openstack-images-v2.1-json-patch"
+GLANCE_STATUSES = {"ACTIVE": "active", "SAVING": "saving", "DELETED": "deleted"}
+JSON_PATCH_TYPE = "application/openstack-images-v2.1-json-patch"
 
 
 class ImageProxy:
@@ -50,14 +50,35 @@ class ImageProxy:
                 Route("GET", item_path, rule, self.show),
                 Route("DELETE", item_path, rule, self.delete, 204),
             ],
-            until=UNTIL,
+            until=LAST_PROXY_VERSION,
         ) + with_project_variants(
             [
                 Route("GET", metadata_path, rule, self.metadata),
-                Route("POST", metadata_path, metadata_rule, self.add, 200, single_key_body("metadata", metadata)),
-                Route("PUT", metadata_path, metadata_rule, self.replace, 200, single_key_body("metadata", metadata)),
-                Route("GET", key_path, rule, self.item),
-                Route("PUT", key_path, metadata_rule, self.set_item, 200, single_key_body("meta", metadata)),
+                Route(
+                    "POST",
+                    metadata_path,
+                    metadata_rule,
+                    self.add_metadata,
+                    200,
+                    single_key_body("metadata", metadata),
+                ),
+                Route(
+                    "PUT",
+                    metadata_path,
+                    metadata_rule,
+                    self.replace_metadata,
+                    200,
+                    single_key_body("metadata", metadata),
+                ),
+                Route("GET", key_path, rule, self.show_item),
+                Route(
+                    "PUT",
+                    key_path,
+                    metadata_rule,
+                    self.set_item,
+                    200,
+                    single_key_body("meta", metadata),
+                ),
                 Route("DELETE", key_path, metadata_rule, self.remove_item, 204),
             ],
             until=(2, 38),
@@ -81,7 +102,7 @@ class ImageProxy:
             if name in {"name", "limit", "marker"}:
                 fields.append((name, value))
             elif name == "status":
-                fields.append(("status", OPEN_STATUSES.get(value.upper(), value.lower())))
+                fields.append(("status", GLANCE_STATUSES.get(value.upper(), value.lower())))
             elif name == "changes-since":
                 fields.append(("updated_at", f"gte:{value}"))
             elif name == "type":
@@ -100,7 +121,7 @@ class ImageProxy:
         properties = {
             name: str(value)
             for name, value in image.items()
-            if name not in KNOWN and value is not None
+            if name not in BASE_ATTRIBUTES and value is not None
         }
         body: dict[str, Any] = {
             "id": image["id"],
@@ -170,25 +191,25 @@ class ImageProxy:
                 changes.append({"op": "replace", "path": pointer, "value": after[name]})
         if changes:
             path = f"/image/v2/images/{quote(call.variables['image_id'], safe='')}"
-            status, response_body = await self._service.apps.ask(
-                call, "PATCH", path, changes, content_type=PATCH
+            status, response_body = await self._service.apps.request(
+                call, "PATCH", path, changes, content_type=JSON_PATCH_TYPE
             )
             body_or_fault(status, response_body, "Image")
 
-    async def add(self, call: ApiRequest) -> dict[str, Any]:
+    async def add_metadata(self, call: ApiRequest) -> dict[str, Any]:
         """Merge items into the image's metadata."""
         before = self._render(call, await self._image(call))["metadata"]
         after = {**before, **call.part("metadata")}
         await self._patch(call, before, after)
         return {"metadata": after}
 
-    async def replace(self, call: ApiRequest) -> dict[str, Any]:
+    async def replace_metadata(self, call: ApiRequest) -> dict[str, Any]:
         """Replace all of the image's metadata."""
         before = self._render(call, await self._image(call))["metadata"]
         await self._patch(call, before, call.part("metadata"))
         return {"metadata": call.part("metadata")}
 
-    async def item(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_item(self, call: ApiRequest) -> dict[str, Any]:
         """Show one metadata item."""
         key = call.variables["key"]
         properties = self._render(call, await self._image(call))["metadata"]
@@ -215,7 +236,7 @@ class ImageProxy:
         await self._patch(call, before, after)
 
 
-KNOWN = frozenset(
+BASE_ATTRIBUTES = frozenset(
     {"id", "status", "name", "disk_format", "container_format", "size", "virtual_size"}
     | {"min_disk", "min_ram", "checksum", "file", "schema", "self", "owner", "visibility"}
     | {"tags", "created_at", "updated_at", "protected", "os_hash_algo", "os_hash_value"}

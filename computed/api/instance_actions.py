@@ -19,7 +19,7 @@ from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.route import Route
 from core.api.schema import ObjectSchema, choice
-from core.cooperative_yield import in_turns
+from core.cooperative_yield import iterate_cooperatively
 from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Connection
@@ -63,7 +63,7 @@ class InstanceActions:
         """Return the server in the path, including a deleted one from microversion 2.21."""
         if call.microversion < (2, 21):
             return await get_authorized_server(db, call)
-        call.absence_is_open = True
+        call.not_found_is_public = True
         row = await rows.by_id(db, servers.TABLE, call.variables["server_id"])
         if row is None or not is_visible(call, row):
             raise resource_not_found("Instance", call.variables["server_id"])
@@ -103,7 +103,8 @@ class InstanceActions:
             else listing.Page(action_rows, more=False)
         )
         rendered = [
-            self._render(call, action) async for action in in_turns(page.rows, RENDER_BATCH_SIZE)
+            self._render(call, action)
+            async for action in iterate_cooperatively(page.rows, RENDER_BATCH_SIZE)
         ]
         body: dict[str, Any] = {"instanceActions": rendered}
         return body | (listing.next_link(call, "links", page, "request_id") if paged else {})
@@ -127,10 +128,10 @@ class InstanceActions:
         if call.is_allowed(f"{API}os-instance-actions:events", of=policy_target(row)) and (
             call.microversion >= (2, 51) or call.is_allowed("context_is_admin")
         ):
-            body["events"] = [self._event(call, row, event) for event in action["events"]]
+            body["events"] = [self._render_event(call, row, event) for event in action["events"]]
         return {"instanceAction": body}
 
-    def _event(self, call: ApiRequest, row: Row, event: Row) -> dict[str, Any]:
+    def _render_event(self, call: ApiRequest, row: Row, event: Row) -> dict[str, Any]:
         body = {
             "event": event["event"],
             "start_time": format_precise_time(event["start_us"]),
@@ -224,8 +225,8 @@ class Migrations:
             "dest_node": row["target"],
             "id": row["number"],
             "instance_uuid": row["server_id"],
-            "new_instance_type_id": _number(row["new_flavor_id"]),
-            "old_instance_type_id": _number(row["old_flavor_id"]),
+            "new_instance_type_id": _legacy_flavor_id(row["new_flavor_id"]),
+            "old_instance_type_id": _legacy_flavor_id(row["old_flavor_id"]),
             "source_compute": row["source"],
             "source_node": row["source"],
             "status": row["status"],
@@ -262,7 +263,7 @@ class Migrations:
         )
 
 
-def _number(flavor_id: str | None) -> int:
+def _legacy_flavor_id(flavor_id: str | None) -> int:
     """Return a numeric flavor ID as the legacy integer ID, or 0 for other IDs."""
     return int(flavor_id) if flavor_id and flavor_id.isdecimal() and len(flavor_id) < 10 else 0
 
@@ -276,11 +277,14 @@ class Consoles:
 
     def routes(self) -> list[Route]:
         rule = f"{API}os-remote-consoles"
-        base_path, item_path = "/servers/{server_id}/remote-consoles", "/os-console-auth-tokens/{token}"
+        base_path, item_path = (
+            "/servers/{server_id}/remote-consoles",
+            "/os-console-auth-tokens/{token}",
+        )
         return with_project_variants(
             [
                 Route("POST", base_path, rule, self.open, 200, CONSOLE, since=(2, 6)),
-                Route("GET", item_path, f"{API}os-console-auth-tokens", self.token),
+                Route("GET", item_path, f"{API}os-console-auth-tokens", self.show_token),
             ]
         )
 
@@ -290,7 +294,7 @@ class Consoles:
         url = await consoles.open_console(self._service, call, fields["protocol"], fields["type"])
         return {"remote_console": {**fields, "url": url}}
 
-    async def token(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_token(self, call: ApiRequest) -> dict[str, Any]:
         """Return the server, host and port that a console token gives access to."""
         call.allow()
         row = await consoles.get_by_token(self._service, call.variables["token"])
@@ -342,7 +346,12 @@ class Diagnostics:
         base_path = "/servers/{server_id}"
         return with_project_variants(
             [
-                Route("GET", f"{base_path}/diagnostics", f"{API}os-server-diagnostics", self.diagnostics),
+                Route(
+                    "GET",
+                    f"{base_path}/diagnostics",
+                    f"{API}os-server-diagnostics",
+                    self.diagnostics,
+                ),
                 Route(
                     "GET",
                     f"{base_path}/topology",
@@ -357,10 +366,10 @@ class Diagnostics:
         """Return the server's counters in the 2.48 format, or the older flat format."""
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
-            servers.check(row, "get_diagnostics")
-        servers.check_placed(row)
+            servers.check_state(row, "get_diagnostics")
+        servers.check_on_host(row)
         try:
-            reported = await self._service.daemons.diagnostics(row["host"], row["id"])
+            reported = await self._service.agents.diagnostics(row["host"], row["id"])
         except RingstackError as error:
             raise Fault(409, f"Could not get diagnostics from the host: {error.message}") from None
         if call.microversion >= (2, 48):

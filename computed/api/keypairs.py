@@ -13,7 +13,7 @@ import sqlalchemy as sa
 
 from computed.api import listing
 from computed.api.paths import with_project_variants
-from computed.api.schemas import name as name_shape
+from computed.api.schemas import name as validate_name
 from computed.api.schemas import single_key_body
 from computed.db import hosts, quotas
 from computed.guest import keypairs
@@ -35,7 +35,7 @@ CREATE = single_key_body(
     "keypair",
     ObjectSchema(
         {
-            "name": name_shape,
+            "name": validate_name,
             "public_key": text(),
             "type": choice(SSH, "x509"),
             "user_id": text(1, 255),
@@ -44,8 +44,8 @@ CREATE = single_key_body(
         more=False,
     ),
 )
-OLD_NAME = text(1, 255, pattern=r"[a-zA-Z0-9 _-]*")
-NEW_NAME = text(1, 255, pattern=r"[a-zA-Z0-9 _@.-]*")
+NAME_BEFORE_2_92 = text(1, 255, pattern=r"[a-zA-Z0-9 _-]*")
+NAME_SINCE_2_92 = text(1, 255, pattern=r"[a-zA-Z0-9 _@.-]*")
 
 
 def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
@@ -78,7 +78,7 @@ class Keypairs:
             ]
         )
 
-    def _user(self, call: ApiRequest, requested_user_id: str | None) -> str:
+    def _authorized_user_id(self, call: ApiRequest, requested_user_id: str | None) -> str:
         """Return the ID of the key pairs' owner; an admin may specify a user from 2.10."""
         user_id = (
             requested_user_id
@@ -89,7 +89,7 @@ class Keypairs:
         return user_id
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        user_id = self._user(call, call.query.get("user_id"))
+        user_id = self._authorized_user_id(call, call.query.get("user_id"))
         keypair_name = call.variables["keypair_name"]
         conditions = (TABLE.c.user_id == user_id, TABLE.c.name == keypair_name)
         row = await rows.fetch_one(db, sa.select(TABLE).where(*conditions))
@@ -99,7 +99,7 @@ class Keypairs:
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List a user's key pairs."""
-        user_id = self._user(call, call.query.get("user_id"))
+        user_id = self._authorized_user_id(call, call.query.get("user_id"))
         statement = sa.select(TABLE).where(TABLE.c.user_id == user_id).order_by(TABLE.c.name)
         async with self._database.read() as db:
             keypair_rows = await rows.fetch_all(db, statement)
@@ -115,14 +115,16 @@ class Keypairs:
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Import a public key, or generate a key pair."""
         fields = call.part("keypair")
-        user_id = self._user(call, fields.get("user_id"))
-        self._check(call, fields)
+        user_id = self._authorized_user_id(call, fields.get("user_id"))
+        self._validate_create(call, fields)
         private, public = "", fields.get("public_key")
         kind = fields.get("type", SSH)
         if public is None:
             pair = await self._service.env.offload(self._key_generator(kind, user_id))
             public, private = pair.public, pair.private
-        get_fingerprint = keypairs.fingerprint_of if kind == SSH else keypairs.fingerprint_of_certificate
+        get_fingerprint = (
+            keypairs.fingerprint_of if kind == SSH else keypairs.fingerprint_of_certificate
+        )
         fingerprint = get_fingerprint(public)
         async with self._database.write() as db:
             limits = await quotas.get_limits(db, call.identity.project_id)
@@ -147,13 +149,13 @@ class Keypairs:
             body["private_key"] = private
         return ApiResponse({"keypair": body}, 201 if call.microversion >= (2, 2) else 200)
 
-    def _key_generator(self, kind: str, user_id: str) -> Callable[[], keypairs.Pair]:
+    def _key_generator(self, kind: str, user_id: str) -> Callable[[], keypairs.KeyPair]:
         if kind == SSH:
             return keypairs.generate
         now = datetime.fromtimestamp(self._service.now_us() // 1_000_000, UTC)
         return lambda: keypairs.generate_certificate(user_id, now)
 
-    def _check(self, call: ApiRequest, fields: Row) -> None:
+    def _validate_create(self, call: ApiRequest, fields: Row) -> None:
         version = call.microversion
         if "type" in fields and version < (2, 2):
             raise bad_request("Additional properties are not allowed ('type' was unexpected)")
@@ -163,7 +165,7 @@ class Keypairs:
             raise bad_request(
                 "Invalid input for field 'name': it has leading or trailing whitespace"
             )
-        (NEW_NAME if version >= (2, 92) else OLD_NAME)(fields["name"], "name")
+        (NAME_SINCE_2_92 if version >= (2, 92) else NAME_BEFORE_2_92)(fields["name"], "name")
         if version >= (2, 92) and "public_key" not in fields:
             raise bad_request("'public_key' is a required property")
 

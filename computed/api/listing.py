@@ -19,7 +19,7 @@ from computed.db import servers
 from computed.times import end_of, parse_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
-from core.cooperative_yield import in_turns
+from core.cooperative_yield import iterate_cooperatively
 from core.sql import rows
 from core.sql.database import Database
 from core.sql.rows import Row
@@ -31,7 +31,7 @@ FILTER_BATCH_SIZE = (
     50
 )
 TABLE = servers.TABLE
-SORTS = {
+SORT_COLUMNS = {
     "access_ip_v4": "access_ipv4",
     "access_ip_v6": "access_ipv6",
     "auto_disk_config": "disk_config",
@@ -61,8 +61,8 @@ SORTS = {
     "uuid": "id",
     "vm_state": "vm_state",
 }
-ADMIN_SORTS = frozenset({"host", "node"})
-EXACT = {
+ADMIN_SORT_KEYS = frozenset({"host", "node"})
+EXACT_FILTERS = {
     "reservation_id": "reservation_id",
     "uuid": "id",
     "image": "image_id",
@@ -82,7 +82,7 @@ EXACT = {
     "progress": "progress",
 }
 NON_ADMIN_FILTERS = {"reservation_id", "name", "status", "image", "flavor", "ip", "changes-since"}
-SINCE_83 = {
+FILTERS_SINCE_2_83 = {
     "availability_zone",
     "config_drive",
     "key_name",
@@ -96,7 +96,7 @@ SINCE_83 = {
     "user_id",
 }
 ADDRESS_FILTERS = ("ip", "ip6")
-PATTERNS = {"name": "name", "display_name": "name", "description": "description"}
+REGEX_FILTERS = {"name": "name", "display_name": "name", "description": "description"}
 
 
 class Page(NamedTuple):
@@ -182,7 +182,7 @@ def allowed_filters(call: ApiRequest) -> dict[str, list[str]]:
     if version >= (2, 73):
         allowed |= {"locked"}
     if version >= (2, 83):
-        allowed |= SINCE_83
+        allowed |= FILTERS_SINCE_2_83
     allow_all = call.is_allowed("os_compute_api:servers:allow_all_filters")
     filters: dict[str, list[str]] = {}
     for name, value in call.query.fields:
@@ -191,14 +191,16 @@ def allowed_filters(call: ApiRequest) -> dict[str, list[str]]:
     return filters
 
 
-def conditions(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
+def filter_conditions(
+    call: ApiRequest, fields: dict[str, list[str]]
+) -> list[sa.ColumnElement[bool]]:
     """Return SQL conditions for the filters that the database can evaluate.
 
     Raises:
         Fault: 400 if a filter value is invalid.
     """
     clauses: list[sa.ColumnElement[bool]] = []
-    for name, column in EXACT.items():
+    for name, column in EXACT_FILTERS.items():
         if name in fields and name not in {"project_id", "tenant_id"}:
             values = [value.rpartition("/")[2] for value in fields[name]]
             if column in {"launch_index", "progress"}:
@@ -211,7 +213,9 @@ def conditions(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.Column
         clauses.append(TABLE.c.config_drive == (fields["config_drive"][-1] in TRUE))
     if "power_state" in fields:
         power_states = [
-            power for power, code in states.POWER_NUMBERS.items() if str(code) in fields["power_state"]
+            power
+            for power, code in states.POWER_STATE_CODES.items()
+            if str(code) in fields["power_state"]
         ]
         clauses.append(TABLE.c.observed_power.in_(power_states))
     return clauses + status_condition(call, fields) + time_conditions(fields)
@@ -234,8 +238,16 @@ def status_condition(
             raise bad_request(f"Invalid status: {status[:80]}")
         for state in vm_states:
             statuses = states.STATUSES[state]
-            tasks = [task for task, task_status in statuses.items() if task_status == status.upper() and task]
-            others = [task for task, task_status in statuses.items() if task_status != status.upper() and task]
+            tasks = [
+                task
+                for task, task_status in statuses.items()
+                if task_status == status.upper() and task
+            ]
+            others = [
+                task
+                for task, task_status in statuses.items()
+                if task_status != status.upper() and task
+            ]
             if statuses[""] == status.upper():
                 no_other_task = TABLE.c.task_state.is_(None) | TABLE.c.task_state.not_in(others)
                 choices.append((TABLE.c.vm_state == state) & no_other_task)
@@ -311,20 +323,22 @@ def filter_predicates(
     """Return the required columns and predicates for filters that SQL cannot apply."""
     predicates: list[Callable[[Row], bool]] = []
     columns: list[str] = []
-    for name, column in PATTERNS.items():
+    for name, column in REGEX_FILTERS.items():
         if name in fields:
             columns.append(column)
             pattern = Pattern(fields[name][-1])
             predicates.append(lambda row, p=pattern, c=column: p.search(row[c] or ""))  # type: ignore[misc]
-    tagged = {name: set(fields[name][-1].split(",")) for name in TAGS if name in fields}
+    tagged = {name: set(fields[name][-1].split(",")) for name in TAG_FILTERS if name in fields}
     if tagged:
         columns.append("tags")
         for name, requested_tags in tagged.items():
-            predicates.append(lambda row, t=TAGS[name], w=requested_tags: t(set(row["tags"]), w))  # type: ignore[misc]
+            predicates.append(
+                lambda row, t=TAG_FILTERS[name], w=requested_tags: t(set(row["tags"]), w)  # type: ignore[misc]
+            )
     return columns, predicates
 
 
-TAGS: dict[str, Callable[[set[str], set[str]], bool]] = {
+TAG_FILTERS: dict[str, Callable[[set[str], set[str]], bool]] = {
     "tags": lambda actual, requested: requested <= actual,
     "tags-any": lambda actual, requested: bool(requested & actual),
     "not-tags": lambda actual, requested: not requested <= actual,
@@ -344,16 +358,16 @@ def order_of(call: ApiRequest) -> list[sa.ColumnElement[Any]]:
     for index, key in enumerate(keys or ["created_at"]):
         if key in keys[:index]:
             continue  # A repeated sort key has no effect.
-        if key not in SORTS:
+        if key not in SORT_COLUMNS:
             raise bad_request(f"Invalid input for query parameters sort_key. Value: {key[:80]}.")
-        if key in ADMIN_SORTS and not is_admin(call):
+        if key in ADMIN_SORT_KEYS and not is_admin(call):
             raise Fault(403, f"Only administrators may use sort key {key}.")
         direction = directions[min(index, len(directions) - 1)]
         if direction not in {"asc", "desc"}:
             raise bad_request(
                 f"Invalid input for query parameters sort_dir. Value: {direction[:80]}."
             )
-        column = TABLE.c[SORTS[key]]
+        column = TABLE.c[SORT_COLUMNS[key]]
         order.append(column.asc() if direction == "asc" else column.desc())
     ascending = directions[-1] == "asc"
     tie_breakers = (TABLE.c.number, TABLE.c.id)
@@ -365,7 +379,7 @@ async def find_servers_by_address(nics: Sequence[Row], fields: dict[str, list[st
     """Return the IDs of servers with an address matching the `ip` or `ip6` filter."""
     patterns = [(Pattern(fields[name][-1]), name) for name in ADDRESS_FILTERS if name in fields]
     server_ids: set[str] = set()
-    async for row in in_turns(nics, FILTER_BATCH_SIZE):
+    async for row in iterate_cooperatively(nics, FILTER_BATCH_SIZE):
         for address in row["addresses"]:
             is_ipv6 = ":" in address["addr"]
             if any(
@@ -385,7 +399,7 @@ DETAIL_COLUMNS = [
 SUMMARY_COLUMNS = [TABLE.c.id, TABLE.c.name]
 
 
-async def page_of_servers(
+async def list_servers(
     database: Database,
     call: ApiRequest,
     selected_columns: Sequence[sa.Column[Any]],
@@ -398,7 +412,7 @@ async def page_of_servers(
     """
     fields = allowed_filters(call)
     columns, predicates = filter_predicates(fields)
-    clauses = (*where, *deletion_conditions(call, fields), *conditions(call, fields))
+    clauses = (*where, *deletion_conditions(call, fields), *filter_conditions(call, fields))
     statement = (
         sa.select(TABLE.c.id, *(TABLE.c[name] for name in columns))
         .where(*clauses)
@@ -417,8 +431,11 @@ async def page_of_servers(
     matching_ids = await find_servers_by_address(nics, fields) if by_address else set()
     ids = [
         str(row["id"])
-        async for row in in_turns(candidates, FILTER_BATCH_SIZE if predicates else LIMIT_MAX)
-        if (not by_address or row["id"] in matching_ids) and all(predicate(row) for predicate in predicates)
+        async for row in iterate_cooperatively(
+            candidates, FILTER_BATCH_SIZE if predicates else LIMIT_MAX
+        )
+        if (not by_address or row["id"] in matching_ids)
+        and all(predicate(row) for predicate in predicates)
     ]
     if marker is not None:
         if marker not in ids:

@@ -22,7 +22,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 API = "os_compute_api:"
-MOVE_S = 900
+MOVE_DEADLINE_S = 900
 RESIZE = ObjectSchema(
     {"flavorRef": any_value, "OS-DCF:diskConfig": DISK_CONFIG}, ["flavorRef"], more=False
 )
@@ -34,7 +34,7 @@ EVACUATE = ObjectSchema(
 UNSHELVE = nullable(
     ObjectSchema({"availability_zone": nullable(text(1, 255)), "host": text(1, 255)}, more=False)
 )
-LIVE = ObjectSchema(
+LIVE_MIGRATE = ObjectSchema(
     {
         "host": nullable(text(1, 255)),
         "block_migration": any_value,
@@ -62,21 +62,27 @@ class MoveActions:
             Action("shelve", f"{API}os-shelve:shelve", self.shelve, 202, empty),
             Action("shelveOffload", f"{API}os-shelve:shelve_offload", self.offload, 202, empty),
             Action("unshelve", f"{API}os-shelve:unshelve", self.unshelve, 202, UNSHELVE),
-            Action("os-migrateLive", f"{API}os-migrate-server:migrate_live", self.live, 202, LIVE),
+            Action(
+                "os-migrateLive",
+                f"{API}os-migrate-server:migrate_live",
+                self.live_migrate,
+                202,
+                LIVE_MIGRATE,
+            ),
         ]
 
-    async def _row(self, db: Connection, call: ApiRequest, action: str) -> Row:
+    async def _server_for_action(self, db: Connection, call: ApiRequest, action: str) -> Row:
         row = await get_authorized_server(db, call)
         servers.check_unlocked(call, row)
-        servers.check(row, action)
+        servers.check_state(row, action)
         return row
 
     async def resize(self, call: ApiRequest) -> None:
         """Resize the server to another flavor."""
         fields = call.body["resize"]
         async with self._database.read() as db:
-            row = await self._row(db, call, "resize")
-            servers.check_placed(row)
+            row = await self._server_for_action(db, call, "resize")
+            servers.check_on_host(row)
             flavor_id = str(fields["flavorRef"]).rpartition("/")[2]
             if flavor_id == row["flavor_id"]:
                 raise bad_request("When resizing, instances must change flavor!")
@@ -88,8 +94,8 @@ class MoveActions:
         if flavor["ephemeral_gb"] < row["flavor"]["ephemeral_gb"]:
             raise bad_request("Resizing down: an ephemeral disk cannot shrink.")
         async with self._database.write() as db:
-            row = await self._row(db, call, "resize")
-            old, new = row["flavor"], flavors.frozen(flavor)
+            row = await self._server_for_action(db, call, "resize")
+            old, new = row["flavor"], flavors.embedded_flavor(flavor)
             increase = {
                 "cores": new["vcpus"] - old["vcpus"],
                 "ram": new["ram_mb"] - old["ram_mb"],
@@ -98,8 +104,8 @@ class MoveActions:
             await quotas.check(db, row["project_id"], row["user_id"], increase)
             if fields.get("OS-DCF:diskConfig"):
                 columns = {"disk_config": fields["OS-DCF:diskConfig"]}
-                await servers.change(db, self._service, row["id"], **columns)
-            await self._begin(db, call, row, flavor=new, kind="resize")
+                await servers.update(db, self._service, row["id"], **columns)
+            await self._start_migration(db, call, row, flavor=new, kind="resize")
         self._service.wake()
 
     async def migrate(self, call: ApiRequest) -> None:
@@ -110,16 +116,18 @@ class MoveActions:
             MIGRATE_TO(fields, "migrate")
             host = (fields or {}).get("host") or ""
         async with self._database.write() as db:
-            row = await self._row(db, call, "migrate")
-            servers.check_placed(row)
+            row = await self._server_for_action(db, call, "migrate")
+            servers.check_on_host(row)
             if host and await hosts.get_by_name(db, host) is None:
                 raise bad_request(f"Compute host {host[:80]} could not be found.")
             if host == row["host"]:
                 raise bad_request("The server is already on the requested host.")
-            await self._begin(db, call, row, flavor=row["flavor"], kind="migration", host=host)
+            await self._start_migration(
+                db, call, row, flavor=row["flavor"], kind="migration", host=host
+            )
         self._service.wake()
 
-    async def _begin(
+    async def _start_migration(
         self, db: Connection, call: ApiRequest, row: Row, *, flavor: Row, kind: str, host: str = ""
     ) -> None:
         """Claim resources on the target host, keep the old claim and start the move.
@@ -148,9 +156,12 @@ class MoveActions:
         }
         await migration_records.add(db, self._service, call, row, migration_id, columns)
         action_start = ActionStart(
-            "resize" if kind == "resize" else "migrate", "server.resize", "resize_prep", MOVE_S
+            "resize" if kind == "resize" else "migrate",
+            "server.resize",
+            "resize_prep",
+            MOVE_DEADLINE_S,
         )
-        await servers.begin(
+        await servers.start_action(
             db,
             self._service,
             call,
@@ -162,7 +173,7 @@ class MoveActions:
             migration_id=migration_id,
         )
 
-    async def _open(self, db: Connection, row: Row) -> Row:
+    async def _get_unconfirmed_migration(self, db: Connection, row: Row) -> Row:
         """Return the migration awaiting confirmation or revert, or raise Fault 400."""
         migration = await migration_records.get_unconfirmed(db, row["id"])
         if migration is None:
@@ -172,8 +183,8 @@ class MoveActions:
     async def confirm(self, call: ApiRequest) -> None:
         """Confirm the resize and release the claim on the source host."""
         async with self._database.write() as db:
-            row = await self._row(db, call, "confirmResize")
-            migration = await self._open(db, row)
+            row = await self._server_for_action(db, call, "confirmResize")
+            migration = await self._get_unconfirmed_migration(db, row)
             action_id = await servers.record_action_start(
                 db, self._service, call, row["id"], "confirmResize", event="compute_confirm_resize"
             )
@@ -181,18 +192,20 @@ class MoveActions:
             await migration_records.set_status(db, self._service, migration["id"], "confirmed")
             vm_state = states.ACTIVE if row["power"] == "running" else states.STOPPED
             columns = {"vm_state": vm_state, "old_flavor": None, "old_host": None}
-            await servers.change(db, self._service, row["id"], **columns)
+            await servers.update(db, self._service, row["id"], **columns)
             await servers.record_action_finish(db, self._service, action_id, host=row["host"])
         self._service.wake()
 
     async def revert(self, call: ApiRequest) -> None:
         """Revert the server to its previous flavor and host."""
         async with self._database.write() as db:
-            row = await self._row(db, call, "revertResize")
-            migration = await self._open(db, row)
+            row = await self._server_for_action(db, call, "revertResize")
+            migration = await self._get_unconfirmed_migration(db, row)
             await migration_records.set_status(db, self._service, migration["id"], "reverting")
-            action_start = ActionStart("revertResize", "server.revert", "resize_reverting", MOVE_S)
-            await servers.begin(
+            action_start = ActionStart(
+                "revertResize", "server.revert", "resize_reverting", MOVE_DEADLINE_S
+            )
+            await servers.start_action(
                 db,
                 self._service,
                 call,
@@ -215,8 +228,8 @@ class MoveActions:
         if "force" in fields and not (2, 29) <= version < (2, 68):
             raise bad_request("Additional properties are not allowed ('force' was unexpected)")
         async with self._database.write() as db:
-            row = await self._row(db, call, "evacuate")
-            servers.check_placed(row)
+            row = await self._server_for_action(db, call, "evacuate")
+            servers.check_on_host(row)
             await self._evacuate(db, call, row, fields.get("host") or "")
         self._service.wake()
         if version < (2, 14):
@@ -252,7 +265,7 @@ class MoveActions:
             "status": "accepted",
         }
         await migration_records.add(db, self._service, call, row, migration_id, columns)
-        action_start = ActionStart("evacuate", "server.evacuate", "rebuilding", MOVE_S)
+        action_start = ActionStart("evacuate", "server.evacuate", "rebuilding", MOVE_DEADLINE_S)
         host_columns = {
             "host": selection.host.name,
             "availability_zone": selection.host.zone,
@@ -261,7 +274,7 @@ class MoveActions:
             "present": False,
         }
         power_on = row["vm_state"] != states.STOPPED and call.microversion < (2, 95)
-        await servers.begin(
+        await servers.start_action(
             db,
             self._service,
             call,
@@ -276,8 +289,8 @@ class MoveActions:
     async def shelve(self, call: ApiRequest) -> None:
         """Snapshot the server's disk to an image and remove the server from its host."""
         async with self._database.write() as db:
-            row = await self._row(db, call, "shelve")
-            servers.check_placed(row)
+            row = await self._server_for_action(db, call, "shelve")
+            servers.check_on_host(row)
             image_id = ""
             if row["image_id"]:
                 name = f"{row['name']}-shelved"
@@ -285,8 +298,8 @@ class MoveActions:
                     db, self._service, call, row, name, {}
                 )
             hints = {**row["hints"], "shelved_image": image_id}
-            action_start = ActionStart("shelve", "server.shelve", "shelving", MOVE_S)
-            await servers.begin(
+            action_start = ActionStart("shelve", "server.shelve", "shelving", MOVE_DEADLINE_S)
+            await servers.start_action(
                 db, self._service, call, row, action_start, {"hints": hints}, image_id=image_id
             )
         self._service.wake()
@@ -294,7 +307,7 @@ class MoveActions:
     async def offload(self, call: ApiRequest) -> None:
         """Reject the request, because shelving already offloads the server."""
         async with self._database.read() as db:
-            await self._row(db, call, "shelveOffload")
+            await self._server_for_action(db, call, "shelveOffload")
         raise conflict("The server is already offloaded.")
 
     async def unshelve(self, call: ApiRequest) -> None:
@@ -315,7 +328,9 @@ class MoveActions:
             # A built server without a host must be offloaded, even if an operator has reset its
             # state.
             offloaded = servers.is_built(row) and not row["host"]
-            servers.check({**row, "vm_state": states.OFFLOADED} if offloaded else row, "unshelve")
+            servers.check_state(
+                {**row, "vm_state": states.OFFLOADED} if offloaded else row, "unshelve"
+            )
             if "availability_zone" in fields:
                 zone = fields["availability_zone"]
                 if zone is not None and zone not in await hosts.zones(db):
@@ -336,17 +351,19 @@ class MoveActions:
                 "observed_power": "absent",
                 "observed": {"disks": [], "interfaces": []},
             }
-            action_start = ActionStart("unshelve", "server.unshelve", "unshelving", MOVE_S)
+            action_start = ActionStart("unshelve", "server.unshelve", "unshelving", MOVE_DEADLINE_S)
             image_id = row["hints"].get("shelved_image", "")
-            await servers.begin(db, self._service, call, row, action_start, columns, image_id=image_id)
+            await servers.start_action(
+                db, self._service, call, row, action_start, columns, image_id=image_id
+            )
         self._service.wake()
 
-    async def live(self, call: ApiRequest) -> None:
+    async def live_migrate(self, call: ApiRequest) -> None:
         """Validate the request and reject it, because live migration is not implemented."""
         async with self._database.read() as db:
-            row = await self._row(db, call, "os-migrateLive")
+            row = await self._server_for_action(db, call, "os-migrateLive")
             host = call.body["os-migrateLive"].get("host")
             if host and await hosts.get_by_name(db, host) is None:
                 raise bad_request(f"Compute host {str(host)[:80]} could not be found.")
-        servers.check_placed(row)
+        servers.check_on_host(row)
         raise not_implemented("Live migration")

@@ -43,17 +43,19 @@ class NetworkActions:
                 202,
                 GROUP,
             ),
-            Action("addFloatingIp", f"{API}os-floating-ips:add", self.add_floating, 202, FLOATING),
+            Action(
+                "addFloatingIp", f"{API}os-floating-ips:add", self.add_floating_ip, 202, FLOATING
+            ),
             Action(
                 "removeFloatingIp",
                 f"{API}os-floating-ips:remove",
-                self.remove_floating,
+                self.remove_floating_ip,
                 202,
                 FLOATING,
             ),
         ]
 
-    async def add_floating(self, call: ApiRequest) -> None:
+    async def add_floating_ip(self, call: ApiRequest) -> None:
         """Associate a floating IP with one of the server's ports (up to 2.43)."""
         fields = call.body["addFloatingIp"]
         row, floating_ip = await self._get_server_and_floating_ip(call, fields["address"])
@@ -63,7 +65,9 @@ class NetworkActions:
             nics = await servers.get_nics(db, row["id"])
         fixed_address = fields.get("fixed_address")
         for nic in nics:
-            fixed_ips = [address["addr"] for address in nic["addresses"] if address["type"] == "fixed"]
+            fixed_ips = [
+                address["addr"] for address in nic["addresses"] if address["type"] == "fixed"
+            ]
             fixed_ips = [
                 address
                 for address in fixed_ips
@@ -75,7 +79,7 @@ class NetworkActions:
                 return
         raise bad_request("No fixed IP addresses available: unable to associate floating IP.")
 
-    async def remove_floating(self, call: ApiRequest) -> None:
+    async def remove_floating_ip(self, call: ApiRequest) -> None:
         """Disassociate a floating IP from the server."""
         row, floating_ip = await self._get_server_and_floating_ip(
             call, call.body["removeFloatingIp"]["address"]
@@ -96,13 +100,13 @@ class NetworkActions:
         async with self._database.read() as db:
             row = await get_authorized_server(db, call)
         path = f"/network/v2.0/floatingips?floating_ip_address={quote(address)}"
-        status, body = await self._service.apps.ask(call, "GET", path)
+        status, body = await self._service.apps.request(call, "GET", path)
         floating_ips = body["floatingips"] if status == 200 else []
         return row, floating_ips[0] if floating_ips else None
 
     async def _update_floating_ip(self, call: ApiRequest, floating_ip: Row, change: Row) -> None:
         path = f"/network/v2.0/floatingips/{floating_ip['id']}"
-        status, body = await self._service.apps.ask(call, "PUT", path, {"floatingip": change})
+        status, body = await self._service.apps.request(call, "PUT", path, {"floatingip": change})
         if status >= 300:
             raise bad_request(f"Unable to associate floating IP: {error_message(body)}")
 
@@ -138,7 +142,7 @@ class NetworkActions:
                 )
             names = await networks.group_names(db, service_context, sorted(remaining_group_ids))
             columns = {"security_groups": sorted(set(names.values()))}
-            await servers.change(db, self._service, row["id"], **columns)
+            await servers.update(db, self._service, row["id"], **columns)
 
     async def _resolve_group_id(self, db: Connection, call: ApiRequest, name_or_id: str) -> str:
         """Return the ID of the requested security group.

@@ -8,12 +8,12 @@ from urllib.parse import quote, urlencode
 
 from computed.access import caller_project, get_authorized_server
 from computed.api.paths import with_project_variants
-from computed.api.proxies import API, UNTIL, ProxyClient
+from computed.api.proxies import API, LAST_PROXY_VERSION, ProxyClient
 from computed.api.schemas import single_key_body
 from computed.db import servers
 from computed.jobs.devices import get_ports
 from computed.service import Service
-from core.api.body import decoded
+from core.api.body import decode_json
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
@@ -39,8 +39,10 @@ class NetworkProxy:
         rule = f"{API}os-security-groups"
         return with_project_variants(
             [
-                Route("GET", "/os-networks", f"{API}os-networks:list", self.networks),
-                Route("GET", "/os-networks/{network_id}", f"{API}os-networks:show", self.network),
+                Route("GET", "/os-networks", f"{API}os-networks:list", self.list_networks),
+                Route(
+                    "GET", "/os-networks/{network_id}", f"{API}os-networks:show", self.show_network
+                ),
                 Route(
                     "GET",
                     "/os-tenant-networks",
@@ -53,9 +55,13 @@ class NetworkProxy:
                     f"{API}os-tenant-networks:show",
                     self.show_tenant_network,
                 ),
-                Route("GET", "/os-floating-ip-pools", f"{API}os-floating-ip-pools", self.pools),
+                Route(
+                    "GET", "/os-floating-ip-pools", f"{API}os-floating-ip-pools", self.list_pools
+                ),
                 Route("GET", floating, f"{API}os-floating-ips:list", self.list_floating_ips),
-                Route("POST", floating, f"{API}os-floating-ips:create", self.allocate, 200),
+                Route(
+                    "POST", floating, f"{API}os-floating-ips:create", self.allocate_floating_ip, 200
+                ),
                 Route(
                     "GET",
                     f"{floating}/{{floating_id}}",
@@ -69,11 +75,11 @@ class NetworkProxy:
                     self.release_floating_ip,
                     202,
                 ),
-                Route("GET", groups, f"{rule}:get", self.groups),
+                Route("GET", groups, f"{rule}:get", self.list_groups),
                 Route("POST", groups, f"{rule}:create", self.create_group, 200, GROUP),
-                Route("GET", f"{groups}/{{group_id}}", f"{rule}:show", self.group),
+                Route("GET", f"{groups}/{{group_id}}", f"{rule}:show", self.show_group),
                 Route(
-                    "PUT", f"{groups}/{{group_id}}", f"{rule}:update", self.change_group, 200, GROUP
+                    "PUT", f"{groups}/{{group_id}}", f"{rule}:update", self.update_group, 200, GROUP
                 ),
                 Route("DELETE", f"{groups}/{{group_id}}", f"{rule}:delete", self.delete_group, 202),
                 Route("POST", rules, f"{rule}:rule:create", self.create_rule, 200, RULE),
@@ -81,14 +87,14 @@ class NetworkProxy:
                     "DELETE", f"{rules}/{{rule_id}}", f"{rule}:rule:delete", self.delete_rule, 202
                 ),
             ],
-            until=UNTIL,
+            until=LAST_PROXY_VERSION,
         ) + with_project_variants(
             [
                 Route(
                     "GET",
                     "/servers/{server_id}/os-security-groups",
                     f"{rule}:list",
-                    self.list_server_groups,
+                    self.list_groups_of_server,
                 )
             ]
         )
@@ -101,7 +107,7 @@ class NetworkProxy:
         response_body = await self._authorized_client(call).network("GET", "/networks")
         return list(response_body["networks"])
 
-    async def networks(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_networks(self, call: ApiRequest) -> dict[str, Any]:
         """List networks."""
         return {
             "networks": [
@@ -117,7 +123,7 @@ class NetworkProxy:
         )
         return dict(response_body["network"])
 
-    async def network(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_network(self, call: ApiRequest) -> dict[str, Any]:
         """Show a network."""
         row = await self._fetch_network(call)
         return {"network": {"id": row["id"], "label": row["name"]}}
@@ -136,19 +142,21 @@ class NetworkProxy:
         row = await self._fetch_network(call)
         return {"network": {"id": row["id"], "label": row["name"], "cidr": "None"}}
 
-    async def _external(self, client: ProxyClient) -> list[Row]:
+    async def _external_networks(self, client: ProxyClient) -> list[Row]:
         response_body = await client.network("GET", "/networks?router:external=true")
         return list(response_body["networks"])
 
-    async def pools(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_pools(self, call: ApiRequest) -> dict[str, Any]:
         """List the external networks that floating IPs are allocated from."""
-        external_networks = await self._external(self._authorized_client(call))
+        external_networks = await self._external_networks(self._authorized_client(call))
         return {
             "floating_ip_pools": [{"name": row["name"] or row["id"]} for row in external_networks]
         }
 
     async def _render_floating_ip(self, client: ProxyClient, row: Row) -> dict[str, Any]:
-        pools = {network["id"]: network["name"] for network in await self._external(client)}
+        pools = {
+            network["id"]: network["name"] for network in await self._external_networks(client)
+        }
         server_id = None
         if row.get("port_id"):
             port = await client.network("GET", f"/ports/{row['port_id']}")
@@ -179,11 +187,11 @@ class NetworkProxy:
         response_body = await client.network("GET", path, what=f"Floating IP {name[:80]}")
         return {"floating_ip": await self._render_floating_ip(client, response_body["floatingip"])}
 
-    async def allocate(self, call: ApiRequest) -> dict[str, Any]:
+    async def allocate_floating_ip(self, call: ApiRequest) -> dict[str, Any]:
         """Allocate a floating IP."""
         client = self._authorized_client(call)
-        pool_name = call.raw and _json(call).get("pool")
-        pools = await self._external(client)
+        pool_name = call.raw and _json_body(call).get("pool")
+        pools = await self._external_networks(client)
         if pool_name:
             pools = [row for row in pools if pool_name in {row["name"], row["id"]}]
         if not pools:
@@ -198,22 +206,22 @@ class NetworkProxy:
         path = f"/floatingips/{quote(name, safe='')}"
         await self._authorized_client(call).network("DELETE", path, what=f"Floating IP {name[:80]}")
 
-    async def _group(self, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _render_group(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         ids = {rule.get("remote_group_id") for rule in row.get("security_group_rules", ())}
-        names = await self._names(call, ids)
+        names = await self._group_names(call, ids)
         return {
             "id": row["id"],
             "name": row["name"],
             "description": row.get("description") or "",
             "tenant_id": row.get("tenant_id") or row.get("project_id"),
             "rules": [
-                self._rule(rule, names)
+                self._render_rule(rule, names)
                 for rule in row.get("security_group_rules", ())
                 if rule["direction"] == "ingress"
             ],
         }
 
-    def _rule(self, row: Row, names: Mapping[str, str]) -> dict[str, Any]:
+    def _render_rule(self, row: Row, names: Mapping[str, str]) -> dict[str, Any]:
         protocol = row.get("protocol")
         low, high = row.get("port_range_min"), row.get("port_range_max")
         if protocol is None and low is None:
@@ -238,7 +246,7 @@ class NetworkProxy:
             else {},
         }
 
-    async def _names(self, call: ApiRequest, ids: set[str | None]) -> dict[str, str]:
+    async def _group_names(self, call: ApiRequest, ids: set[str | None]) -> dict[str, str]:
         """Return the names of the remote groups that are visible to the caller.
 
         Visibility is checked because a rule may reference any group ID.
@@ -247,7 +255,7 @@ class NetworkProxy:
         async with self._service.database.read() as db:
             return await self._service.networks.group_names(db, call, group_ids)
 
-    async def groups(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_groups(self, call: ApiRequest) -> dict[str, Any]:
         """List the project's security groups."""
         client = self._authorized_client(call)
         query = (
@@ -258,7 +266,7 @@ class NetworkProxy:
         response_body = await client.network("GET", f"/security-groups{query}")
         return {
             "security_groups": [
-                await self._group(call, row) for row in response_body["security_groups"]
+                await self._render_group(call, row) for row in response_body["security_groups"]
             ]
         }
 
@@ -268,12 +276,12 @@ class NetworkProxy:
             raise bad_request("Security group id should be uuid")
         return f"/security-groups/{quote(name, safe='')}", f"Security group {name}"
 
-    async def group(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_group(self, call: ApiRequest) -> dict[str, Any]:
         """Show a security group."""
         client = self._authorized_client(call)
         path, label = self._group_path(call)
         response_body = await client.network("GET", path, what=label)
-        return {"security_group": await self._group(call, response_body["security_group"])}
+        return {"security_group": await self._render_group(call, response_body["security_group"])}
 
     def _group_attributes(self, call: ApiRequest) -> dict[str, Any]:
         fields = call.part("security_group")
@@ -291,15 +299,15 @@ class NetworkProxy:
         response_body = await client.network(
             "POST", "/security-groups", {"security_group": self._group_attributes(call)}
         )
-        return {"security_group": await self._group(call, response_body["security_group"])}
+        return {"security_group": await self._render_group(call, response_body["security_group"])}
 
-    async def change_group(self, call: ApiRequest) -> dict[str, Any]:
+    async def update_group(self, call: ApiRequest) -> dict[str, Any]:
         """Change a security group's name or description."""
         client = self._authorized_client(call)
         path, label = self._group_path(call)
         body = {"security_group": self._group_attributes(call)}
         response_body = await client.network("PUT", path, body, what=label)
-        return {"security_group": await self._group(call, response_body["security_group"])}
+        return {"security_group": await self._render_group(call, response_body["security_group"])}
 
     async def delete_group(self, call: ApiRequest) -> None:
         client = self._authorized_client(call)
@@ -319,7 +327,7 @@ class NetworkProxy:
             "GET", f"/security-groups/{group_id}", what=f"Security group {group_id}"
         )
         protocol = fields.get("ip_protocol")
-        low, high = _port(fields, "from_port"), _port(fields, "to_port")
+        low, high = _parse_port(fields, "from_port"), _parse_port(fields, "to_port")
         cidr = fields.get("cidr")
         if protocol is None and not fields.get("group_id"):
             raise bad_request("IP protocol is required.")
@@ -344,8 +352,8 @@ class NetworkProxy:
             "POST", "/security-group-rules", {"security_group_rule": rule}
         )
         created_rule = response_body["security_group_rule"]
-        names = await self._names(call, {created_rule.get("remote_group_id")})
-        return {"security_group_rule": self._rule(created_rule, names)}
+        names = await self._group_names(call, {created_rule.get("remote_group_id")})
+        return {"security_group_rule": self._render_rule(created_rule, names)}
 
     async def delete_rule(self, call: ApiRequest) -> None:
         name = call.variables["rule_id"]
@@ -356,7 +364,7 @@ class NetworkProxy:
             "DELETE", path, what=f"Security group rule {name}"
         )
 
-    async def list_server_groups(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_groups_of_server(self, call: ApiRequest) -> dict[str, Any]:
         """List the security groups on a server's ports."""
         client = self._authorized_client(call)
         async with self._service.database.read() as db:
@@ -369,12 +377,12 @@ class NetworkProxy:
         response_body = await client.network("GET", f"/security-groups?{query}")
         return {
             "security_groups": [
-                await self._group(call, row) for row in response_body["security_groups"]
+                await self._render_group(call, row) for row in response_body["security_groups"]
             ]
         }
 
 
-def _port(fields: Row, name: str) -> int | None:
+def _parse_port(fields: Row, name: str) -> int | None:
     value = fields.get(name)
     if value is None or value == "":
         return None
@@ -387,10 +395,10 @@ def _port(fields: Row, name: str) -> int | None:
     return number
 
 
-def _json(call: ApiRequest) -> Row:
+def _json_body(call: ApiRequest) -> Row:
 
     try:
-        body = decoded(call.raw)
+        body = decode_json(call.raw)
     except ValueError:
         raise bad_request("Expecting to find valid JSON in the request body.") from None
     return body if isinstance(body, dict) else {}

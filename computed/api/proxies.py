@@ -15,7 +15,7 @@ from core.api.call import ApiRequest
 from core.api.fault import Fault
 
 API = "os_compute_api:"
-UNTIL = (2, 35)
+LAST_PROXY_VERSION = (2, 35)
 
 
 class ProxyClient:
@@ -26,14 +26,16 @@ class ProxyClient:
 
     async def network(self, method: str, path: str, body: Any = None, *, what: str = "") -> Any:
         """Call the Networking API and convert an error response to a Fault."""
-        status, response_body = await self._apps.ask(
+        status, response_body = await self._apps.request(
             self._call, method, f"/network/v2.0{path}", body
         )
         return body_or_fault(status, response_body, what)
 
     async def image(self, method: str, path: str, body: Any = None, *, what: str = "") -> Any:
         """Call the Image API and convert an error response to a Fault."""
-        status, response_body = await self._apps.ask(self._call, method, f"/image/v2{path}", body)
+        status, response_body = await self._apps.request(
+            self._call, method, f"/image/v2{path}", body
+        )
         return body_or_fault(status, response_body, what)
 
 

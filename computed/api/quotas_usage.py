@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from computed import states
 from computed.api import listing
 from computed.api.paths import with_project_variants
-from computed.api.schemas import as_bool, flag, number
+from computed.api.schemas import as_bool, flag, parse_integer
 from computed.db import quotas, servers
 from computed.service import Service
 from computed.times import format_precise_time, parse_time
@@ -25,11 +25,11 @@ from core.sql.rows import Row
 API = "os_compute_api:"
 BODY = ObjectSchema({"quota_set": any_object}, ["quota_set"], more=False)
 CLASS_BODY = ObjectSchema({"quota_class_set": any_object}, ["quota_class_set"], more=False)
-FILES = ("injected_files", "injected_file_content_bytes", "injected_file_path_bytes")
+FILE_QUOTAS = ("injected_files", "injected_file_content_bytes", "injected_file_path_bytes")
 DAY_US = 86_400 * 1_000_000
 HOUR_US = 3_600 * 1_000_000
 AMOUNT_MAX = 2**31 - 1
-COUNTED = (
+USAGE_COLUMNS = (
     "id",
     "project_id",
     "name",
@@ -47,7 +47,7 @@ def quota_resource_names(call: ApiRequest) -> list[str]:
     if call.microversion < (2, 36):
         resource_names += ["fixed_ips", "floating_ips", "security_groups", "security_group_rules"]
     if call.microversion >= (2, 57):
-        resource_names = [name for name in resource_names if name not in FILES]
+        resource_names = [name for name in resource_names if name not in FILE_QUOTAS]
     return resource_names
 
 
@@ -73,16 +73,20 @@ class Quotas:
             ]
         )
 
-    def _target(self, call: ApiRequest) -> str:
+    def _authorized_project_id(self, call: ApiRequest) -> str:
         project_id = call.variables["target_id"]
-        if not project_id or len(project_id) > 64 or not project_id.replace("-", "").replace("_", "").isalnum():
+        if (
+            not project_id
+            or len(project_id) > 64
+            or not project_id.replace("-", "").replace("_", "").isalnum()
+        ):
             raise bad_request(f"Project ID {project_id[:80]} is not a valid project.")
         call.allow(of={"project_id": project_id})
         return project_id
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show the limits of a project, or of a user within the project."""
-        project_id = self._target(call)
+        project_id = self._authorized_project_id(call)
         async with self._database.read() as db:
             limits = await quotas.get_limits(db, project_id, call.query.get("user_id") or "")
         return {
@@ -94,7 +98,7 @@ class Quotas:
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """Show the limits together with current usage."""
-        project_id = self._target(call)
+        project_id = self._authorized_project_id(call)
         user_id = call.query.get("user_id") or ""
         async with self._database.read() as db:
             limits = await quotas.get_limits(db, project_id, user_id)
@@ -118,7 +122,7 @@ class Quotas:
             }
         }
 
-    def _limits(self, call: ApiRequest, fields: Row) -> dict[str, int]:
+    def _parse_limits(self, call: ApiRequest, fields: Row) -> dict[str, int]:
         limits = {}
         allowed_keys = {*quota_resource_names(call), "force", "tenant_id", "id"}
         for name, value in fields.items():
@@ -129,15 +133,15 @@ class Quotas:
             if name == "force":
                 flag(value, "force")
             elif name not in {"tenant_id", "id"}:
-                limits[name] = number(value, name, -1, AMOUNT_MAX)
+                limits[name] = parse_integer(value, name, -1, AMOUNT_MAX)
         return limits
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Set the limits of a project or user."""
-        project_id = self._target(call)
+        project_id = self._authorized_project_id(call)
         user_id = call.query.get("user_id") or ""
         fields = call.part("quota_set")
-        new_limits = self._limits(call, fields)
+        new_limits = self._parse_limits(call, fields)
         force = as_bool(fields.get("force", False))
         async with self._database.write() as db:
             used = await quotas.get_usage(db, project_id, user_id)
@@ -154,18 +158,20 @@ class Quotas:
                         f"{project_limits[name]}."
                     )
                 key = {"project_id": project_id, "user_id": user_id, "resource": name}
-                await self._put(db, quotas.TABLE, key, limit)
+                await self._set_limit(db, quotas.TABLE, key, limit)
             limits = await quotas.get_limits(db, project_id, user_id)
         return {"quota_set": {name: limits[name] for name in quota_resource_names(call)}}
 
-    async def _put(self, db: Connection, table: sa.Table, key: dict[str, str], limit: int) -> None:
+    async def _set_limit(
+        self, db: Connection, table: sa.Table, key: dict[str, str], limit: int
+    ) -> None:
         conditions = [table.c[name] == value for name, value in key.items()]
         if not await rows.update_where(db, table, {"hard_limit": limit}, *conditions):
             await rows.insert(db, table, {**key, "hard_limit": limit})
 
     async def delete(self, call: ApiRequest) -> None:
         """Reset the limits to the defaults."""
-        project_id = self._target(call)
+        project_id = self._authorized_project_id(call)
         table = quotas.TABLE
         conditions = [table.c.project_id == project_id]
         if call.query.get("user_id"):
@@ -193,10 +199,12 @@ class Quotas:
         """Set the limits of a quota class."""
         call.allow()
         name = call.variables["class_name"]
-        new_limits = self._limits(call, call.part("quota_class_set"))
+        new_limits = self._parse_limits(call, call.part("quota_class_set"))
         async with self._database.write() as db:
             for resource, limit in new_limits.items():
-                await self._put(db, quotas.CLASSES, {"name": name, "resource": resource}, limit)
+                await self._set_limit(
+                    db, quotas.CLASSES, {"name": name, "resource": resource}, limit
+                )
             limits = await quotas.defaults(db, name)
         return {"quota_class_set": self._class_limits(call, limits)}
 
@@ -297,7 +305,7 @@ class Usage:
         if project_id:
             where.append(table.c.project_id == project_id)
         async with self._database.read() as db:
-            columns = [table.c[name] for name in COUNTED]
+            columns = [table.c[name] for name in USAGE_COLUMNS]
             return await rows.fetch_all(
                 db, sa.select(*columns).where(*where).order_by(table.c.number)
             )
@@ -376,7 +384,10 @@ class Usage:
             return {"tenant_usage": {}}
         usages = [self._server_usage(row, *period) for row in server_rows]
         return {
-            "tenant_usage": {**self._project_usage(project_id, usages, period), "server_usages": usages}
+            "tenant_usage": {
+                **self._project_usage(project_id, usages, period),
+                "server_usages": usages,
+            }
         } | links
 
     async def audit(self, call: ApiRequest) -> dict[str, Any]:
@@ -385,7 +396,7 @@ class Usage:
         There is no periodic audit task: usage is computed from the server rows on request.
         """
         call.allow()
-        return {"instance_usage_audit_logs": self._log(self._service.now_us())}
+        return {"instance_usage_audit_logs": self._empty_audit_log(self._service.now_us())}
 
     async def audit_before(self, call: ApiRequest) -> dict[str, Any]:
         """Return an empty audit log for the period before a given time."""
@@ -393,9 +404,9 @@ class Usage:
         us = parse_time(call.variables["before"])
         if us is None:
             raise bad_request(f"Invalid timestamp for date {call.variables['before'][:80]}")
-        return {"instance_usage_audit_log": self._log(us)}
+        return {"instance_usage_audit_log": self._empty_audit_log(us)}
 
-    def _log(self, until_us: int) -> dict[str, Any]:
+    def _empty_audit_log(self, until_us: int) -> dict[str, Any]:
         return {
             "hosts_not_run": [],
             "log": {},

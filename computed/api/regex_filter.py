@@ -40,11 +40,11 @@ class Pattern:
     def __init__(self, text: str) -> None:
         if len(text) > PATTERN_CHARS:
             raise bad_request("The pattern is too long.")
-        self._from_start = text.startswith("^")
-        self._to_end = text.endswith("$") and not text.endswith("\\$")
-        inner = text[1 if self._from_start else 0 : -1 if self._to_end else None]
+        self._start_anchored = text.startswith("^")
+        self._end_anchored = text.endswith("$") and not text.endswith("\\$")
+        inner = text[1 if self._start_anchored else 0 : -1 if self._end_anchored else None]
         atoms = _parse(inner)
-        self._end = 1 << len(atoms)
+        self._accept_bit = 1 << len(atoms)
         # In a state, bit n means that n atoms have matched. In a mask, bit n refers to atom n.
         self._optional = self._repeated = 0
         # Mask of the literal atoms that each character matches.
@@ -67,11 +67,11 @@ class Pattern:
     def search(self, text: str) -> bool:
         """Return True if the pattern matches anywhere in `text` that its anchors allow."""
         initial = active = self._epsilon_closure(1)
-        if self._from_start:
+        if self._start_anchored:
             initial = 0
-        end, mask_cache, repeated = self._end, self._atoms_by_char, self._repeated
+        end, mask_cache, repeated = self._accept_bit, self._atoms_by_char, self._repeated
         for char in text:
-            if active & end and not self._to_end:
+            if active & end and not self._end_anchored:
                 return True
             mask = mask_cache.get(char)
             if mask is None:
@@ -122,19 +122,19 @@ def _parse_atom(text: str, index: int) -> tuple[CharPredicate | None, int]:
     if char == ".":
         return (lambda _: True), index + 1
     if char == "[":
-        return _class(text, index + 1)
+        return _parse_class(text, index + 1)
     if char in "()|{}*+?":
         raise bad_request(f"'{char}' is not allowed there in a pattern.")
     return None, index + 1
 
 
-def _class(text: str, index: int) -> tuple[CharPredicate, int]:
+def _parse_class(text: str, index: int) -> tuple[CharPredicate, int]:
     end = text.find("]", index + 1)
     if end < 0:
         raise bad_request("The pattern has an unterminated character class.")
     class_text = text[index:end]
     negated = class_text.startswith("^")
-    chars, ranges = _members(class_text.removeprefix("^"))
+    chars, ranges = _parse_class_members(class_text.removeprefix("^"))
 
     def matches(char: str) -> bool:
         return negated != (char in chars or any(low <= char <= high for low, high in ranges))
@@ -142,7 +142,7 @@ def _class(text: str, index: int) -> tuple[CharPredicate, int]:
     return matches, end + 1
 
 
-def _members(class_text: str) -> tuple[set[str], list[tuple[str, str]]]:
+def _parse_class_members(class_text: str) -> tuple[set[str], list[tuple[str, str]]]:
     chars: set[str] = set()
     ranges: list[tuple[str, str]] = []
     index = 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from computed.api.agent_rpc import HostCalls
+from computed.api.agent_rpc import HostAgentApi
 from computed.api.aggregates import Aggregates, ServerGroups
 from computed.api.attachments import Interfaces, VolumeAttachments
 from computed.api.events import Events
@@ -23,7 +23,7 @@ from computed.api.volume_proxy import VolumeProxy
 from computed.service import Service
 
 RESOURCES: tuple[Callable[[Service], Any], ...] = (
-    HostCalls,
+    HostAgentApi,
     Servers,
     ServerActions,
     Metadata,

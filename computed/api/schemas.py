@@ -49,12 +49,12 @@ def integer(minimum: int, maximum: int = INT_MAX) -> Check:
     """Return a validator for an integer in a range, which may be given as a string."""
 
     def check(value: Any, where: str) -> None:
-        number(value, where, minimum, maximum)
+        parse_integer(value, where, minimum, maximum)
 
     return check
 
 
-def number(value: Any, where: str, minimum: int, maximum: int = INT_MAX) -> int:
+def parse_integer(value: Any, where: str, minimum: int, maximum: int = INT_MAX) -> int:
     """Parse an integer or numeric string within a range, or raise Fault 400."""
     if isinstance(value, str) and re.fullmatch(r"-?[0-9]{1,18}", value):
         value = int(value)

@@ -16,7 +16,7 @@ from computed.api.move_actions import MoveActions
 from computed.api.network_actions import NetworkActions
 from computed.api.paths import with_project_variants
 from computed.api.schemas import empty, integer
-from computed.api.server_view import view
+from computed.api.server_view import render_server
 from computed.api.servers import begin_delete, without_extension_fields
 from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.create import request as create_request
@@ -56,7 +56,7 @@ CONSOLE_TYPES: dict[str, str] = {
 OUTPUT = nullable(ObjectSchema({"length": nullable(integer(-1))}, more=False))
 # Maps each action to (policy rule, state table action, desired power state, command). The task
 # state comes from the state table.
-POWER: dict[str, tuple[str, str, str, str]] = {
+POWER_ACTIONS: dict[str, tuple[str, str, str, str]] = {
     "os-start": ("servers:start", "start", RUNNING, "start"),
     "os-stop": ("servers:stop", "stop", STOPPED, ""),
     "pause": ("os-pause-server:pause", "pause", PAUSED, ""),
@@ -64,7 +64,7 @@ POWER: dict[str, tuple[str, str, str, str]] = {
     "suspend": ("os-suspend-server:suspend", "suspend", SUSPENDED, ""),
     "resume": ("os-suspend-server:resume", "resume", RUNNING, ""),
 }
-STOP_S = 180
+POWER_DEADLINE_S = 180
 
 
 class ServerActions:
@@ -86,7 +86,7 @@ class ServerActions:
             ("restore", "os-deferred-delete:restore", self.restore, 202, empty),
             ("os-resetState", "os-admin-actions:reset_state", self.reset_state, 202, STATE),
             ("changePassword", "os-admin-password", self.change_password, 202, PASSWORD),
-            ("os-getConsoleOutput", "os-console-output", self.output, 200, OUTPUT),
+            ("os-getConsoleOutput", "os-console-output", self.console_output, 200, OUTPUT),
             ("trigger_crash_dump", "servers:trigger_crash_dump", self.crash_dump, 202, empty),
             ("resetNetwork", "os-admin-actions:reset_state", self.reset_network, 202, empty),
             (
@@ -97,9 +97,13 @@ class ServerActions:
                 empty,
             ),
         ]
-        actions = [Action(key, API + rule, call, status, body) for key, rule, call, status, body in definitions]
+        actions = [
+            Action(key, API + rule, call, status, body)
+            for key, rule, call, status, body in definitions
+        ]
         actions += [
-            Action(key, API + rule, self.power, 202, empty) for key, (rule, *_) in POWER.items()
+            Action(key, API + rule, self.change_power, 202, empty)
+            for key, (rule, *_) in POWER_ACTIONS.items()
         ]
         actions += [
             Action(key, f"{API}os-remote-consoles", self.console, 200, any_object)
@@ -112,26 +116,26 @@ class ServerActions:
             [Actions("POST", "/servers/{server_id}/action", actions).route]
         )
 
-    async def _row(self, db: Connection, call: ApiRequest, *, locked: bool = False) -> Row:
+    async def _get_server(self, db: Connection, call: ApiRequest, *, locked: bool = False) -> Row:
         row = await get_authorized_server(db, call)
         if not locked:
             servers.check_unlocked(call, row)
         return row
 
-    async def power(self, call: ApiRequest) -> None:
+    async def change_power(self, call: ApiRequest) -> None:
         """Start, stop, pause, unpause, suspend or resume the server."""
-        _, action, goal, command = POWER[next(iter(call.body))]
+        _, action, goal, command = POWER_ACTIONS[next(iter(call.body))]
         async with self._database.write() as db:
-            row = await self._row(db, call)
-            await self.begin_power(db, call, row, action, goal=goal, command=command)
+            row = await self._get_server(db, call)
+            await self.start_power_change(db, call, row, action, goal=goal, command=command)
         self._service.wake()
 
-    async def begin_power(
+    async def start_power_change(
         self, db: Connection, call: ApiRequest, row: Row, action: str, *, goal: str, command: str
     ) -> None:
         """Set the desired power state and add the power job in the caller's transaction."""
-        servers.check(row, action)
-        servers.check_placed(row)
+        servers.check_state(row, action)
+        servers.check_on_host(row)
         await power.cancel_pending_power_change(db, self._service, row["id"])
         columns = servers.power_request_columns(row, goal, command)
         # The state was reset manually during a rescue, so boot from the server's own disk again.
@@ -140,17 +144,21 @@ class ServerActions:
             disk_id = row["rescue"]["disk_id"]
             await servers.add_job(db, self._service, call, "disk.drop", row["id"], disk_id=disk_id)
         action_name = action.removesuffix("_hard")
-        action_start = ActionStart(action_name, "server.power", states.ACTIONS[action].task, STOP_S)
+        action_start = ActionStart(
+            action_name, "server.power", states.ACTIONS[action].task_state, POWER_DEADLINE_S
+        )
         number = columns["command_number"] if command else 0
-        await servers.begin(db, self._service, call, row, action_start, columns, power=goal, number=number)
+        await servers.start_action(
+            db, self._service, call, row, action_start, columns, power=goal, number=number
+        )
 
     async def reboot(self, call: ApiRequest) -> None:
         """Reboot the server through the guest (soft) or by resetting its power (hard)."""
         hard = call.body["reboot"]["type"].upper() == "HARD"
         async with self._database.write() as db:
-            row = await self._row(db, call)
+            row = await self._get_server(db, call)
             action, command = ("reboot_hard", "reset") if hard else ("reboot", "reboot")
-            await self.begin_power(db, call, row, action, goal=RUNNING, command=command)
+            await self.start_power_change(db, call, row, action, goal=RUNNING, command=command)
         self._service.wake()
 
     async def lock(self, call: ApiRequest) -> None:
@@ -161,31 +169,33 @@ class ServerActions:
                 "Invalid input for field 'lock': a lock reason requires microversion 2.73"
             )
         async with self._database.write() as db:
-            row = await self._row(db, call, locked=True)
+            row = await self._get_server(db, call, locked=True)
             is_owner = (
                 row["user_id"] == call.identity.user_id
                 or row["project_id"] == call.identity.project_id
             )
             await servers.record_action_start(db, self._service, call, row["id"], "lock")
-            await servers.change(
+            await servers.update(
                 db,
                 self._service,
                 row["id"],
                 locked=True,
-                locked_by="owner" if is_owner and not call.is_allowed("context_is_admin") else "admin",
+                locked_by="owner"
+                if is_owner and not call.is_allowed("context_is_admin")
+                else "admin",
                 locked_reason=(fields or {}).get("locked_reason"),
             )
 
     async def unlock(self, call: ApiRequest) -> None:
         """Unlock the server. Only an administrator can remove a lock that an administrator set."""
         async with self._database.write() as db:
-            row = await self._row(db, call, locked=True)
+            row = await self._get_server(db, call, locked=True)
             if row["locked"] and row["locked_by"] == "admin":
                 override = f"{API}os-lock-server:unlock:unlock_override"
                 call.allow(override, of=policy_target(row))
             await servers.record_action_start(db, self._service, call, row["id"], "unlock")
             columns = {"locked": False, "locked_by": None, "locked_reason": None}
-            await servers.change(db, self._service, row["id"], **columns)
+            await servers.update(db, self._service, row["id"], **columns)
 
     async def rescue(self, call: ApiRequest) -> dict[str, Any]:
         """Boot the server from a rescue image."""
@@ -198,44 +208,44 @@ class ServerActions:
         return {"adminPass": password}
 
     async def _rescue(self, db: Connection, call: ApiRequest, fields: Row) -> Row:
-        row = await self._row(db, call)
+        row = await self._get_server(db, call)
         disks = await servers.get_disks(db, row["id"])
-        servers.check(row, "rescue")
-        servers.check_placed(row)
+        servers.check_state(row, "rescue")
+        servers.check_on_host(row)
         reference = fields.get("rescue_image_ref") or row["image_id"]
         if not row["image_id"] and call.microversion < (2, 87):
             raise bad_request("Cannot rescue a volume-backed instance")
         if not reference:
             raise bad_request("To rescue a volume-backed server, specify a rescue image.")
         image = await create_request.get_disk_image(db, self._service, call, reference)
-        room_gb = max(
+        max_size_gb = max(
             [
                 row["flavor"]["disk_gb"],
                 *(server_disk["size_gb"] for server_disk in disks if not server_disk["boot_index"]),
             ]
         )
-        disk = create_request.root_disk_row(self._service, image, {"disk_gb": 0}, room_gb)
+        disk = create_request.root_disk_row(self._service, image, {"disk_gb": 0}, max_size_gb)
         create_request.check_buses(row["image"].get("properties", {}), [*disks, disk])
         used_devices = {server_disk["device"] for server_disk in disks}
         disk |= {
             "source": "rescue",
             "boot_index": -1,
-            "device": create_request.free_device(used_devices, disk["bus"]),
+            "device": create_request.next_device_name(used_devices, disk["bus"]),
             "server_id": row["id"],
             "position": len(disks),
         }
         await rows.insert(db, servers.DISKS, disk)
         action_start = ActionStart("rescue", "server.rescue", "rescuing")
-        await servers.begin(db, self._service, call, row, action_start, disk_id=disk["id"])
+        await servers.start_action(db, self._service, call, row, action_start, disk_id=disk["id"])
         return row
 
     async def unrescue(self, call: ApiRequest) -> None:
         """Boot the server from its own disk again."""
         async with self._database.write() as db:
-            row = await self._row(db, call)
-            servers.check(row, "unrescue")
+            row = await self._get_server(db, call)
+            servers.check_state(row, "unrescue")
             action_start = ActionStart("unrescue", "server.unrescue", "unrescuing")
-            await servers.begin(db, self._service, call, row, action_start)
+            await servers.start_action(db, self._service, call, row, action_start)
         self._service.wake()
 
     async def rebuild(self, call: ApiRequest) -> ApiResponse:
@@ -247,28 +257,32 @@ class ServerActions:
             fields, validators, version, versions=versions, required=("imageRef",)
         )
         async with self._database.write() as db:
-            row = await self._row(db, call)
-            servers.check(row, "rebuild")
-            servers.check_placed(row)
+            row = await self._get_server(db, call)
+            servers.check_state(row, "rebuild")
+            servers.check_on_host(row)
             image = await create_request.get_disk_image(db, self._service, call, fields["imageRef"])
             has_local_root = bool(
                 row["image_id"]
             )  # Otherwise the server boots from a user's volume.
             create_request.check_size(image, row["flavor"], local=has_local_root)
             reimage = has_local_root or await self._check_root_reimage(db, call, row, image.id)
-            room_gb = 0 if has_local_root else image.min_disk  # A user's volume may have any size.
-            new_root = create_request.root_disk_row(self._service, image, row["flavor"], room_gb)
+            max_size_gb = (
+                0 if has_local_root else image.min_disk
+            )  # A user's volume may have any size.
+            new_root = create_request.root_disk_row(
+                self._service, image, row["flavor"], max_size_gb
+            )
             disk_rows = await servers.get_disks(db, row["id"])
             others = [disk for disk in disk_rows if disk["boot_index"] != 0]
             create_request.check_buses(
                 image.properties, [*others, new_root] if has_local_root else disk_rows
             )
             used_devices = {disk["device"] for disk in others}
-            device = create_request.free_device(used_devices, new_root["bus"])
+            device = create_request.next_device_name(used_devices, new_root["bus"])
             new_root |= {"server_id": row["id"], "boot_index": -1, "device": device}
-            await transaction.check_items(db, row["project_id"], fields)
+            await transaction.check_per_server_quotas(db, row["project_id"], fields)
             columns = await self._rebuild_columns(db, call, row, fields)
-            columns["progress"], image_metadata = 0, create_request.frozen_image(image)
+            columns["progress"], image_metadata = 0, create_request.embedded_image(image)
             # A volume-backed server takes on the image's properties only after the volume is
             # reimaged.
             job_params: Row = {"image_id": image.id if reimage else "", "image": image_metadata}
@@ -280,12 +294,14 @@ class ServerActions:
                 job_params = {"disk_id": new_root["id"], "before": before}
             job_kind = "server.rebuild" if has_local_root else "server.reimage"
             action_start = ActionStart("rebuild", job_kind, "rebuilding")
-            await servers.begin(db, self._service, call, row, action_start, columns, **job_params)
+            await servers.start_action(
+                db, self._service, call, row, action_start, columns, **job_params
+            )
             await rename_ports(db, self._service, row, columns.get("hostname"))
             password = fields.get("adminPass") or create_request.generate_password(self._service)
             await drive_secrets.store(db, self._service, row, admin_pass=password)
             row = await servers.get(db, row["id"])
-            body = await view(db, self._service, call, row)
+            body = await render_server(db, self._service, call, row)
         self._service.wake()
         body = render_rebuild_response(version, row, body)
         body["adminPass"] = password
@@ -353,15 +369,15 @@ class ServerActions:
     async def force_delete(self, call: ApiRequest) -> None:
         """Delete the server like a normal delete, since there is no soft delete."""
         async with self._database.write() as db:
-            row = await self._row(db, call)
+            row = await self._get_server(db, call)
             await begin_delete(db, self._service, call, row)
         self._service.wake()
-        self._service.reported.wake(row["id"])
+        self._service.observed_state_changed.wake(row["id"])
 
     async def restore(self, call: ApiRequest) -> None:
         """Reject the request, because servers are never soft-deleted."""
         async with self._database.read() as db:
-            servers.check(await self._row(db, call), "restore")
+            servers.check_state(await self._get_server(db, call), "restore")
 
     async def reset_state(self, call: ApiRequest) -> None:
         """Reset the server's state and silently cancel its running server jobs.
@@ -371,8 +387,8 @@ class ServerActions:
         """
         state = call.body["os-resetState"]["state"]
         async with self._database.write() as db:
-            row = await self._row(db, call, locked=True)
-            columns = await rescue_rebuild.image_of_disk(db, row)
+            row = await self._get_server(db, call, locked=True)
+            columns = await rescue_rebuild.image_columns_to_restore(db, row)
             await images.cancel_jobs(db, self._service, row["id"], "server.")
             if not servers.is_built(row) and row["task_state"] != "deleting":
                 await servers.add_job(db, self._service, call, "server.scrub", row["id"])
@@ -380,11 +396,11 @@ class ServerActions:
                 await self._clean_up_cancelled_jobs(db, call, row)
             columns |= {"vm_state": state, "task_state": None, "old_flavor": None, "old_host": None}
             if row["host"]:
-                columns["hints"] = move.without_image(row)
+                columns["hints"] = move.hints_without_shelved_image(row)
             if state == states.ACTIVE:
                 columns |= {"fault": None}
             await servers.record_action_start(db, self._service, call, row["id"], "reset-state")
-            await servers.change(db, self._service, row["id"], **columns)
+            await servers.update(db, self._service, row["id"], **columns)
         self._service.wake()
 
     async def _clean_up_cancelled_jobs(self, db: Connection, call: ApiRequest, row: Row) -> None:
@@ -396,14 +412,14 @@ class ServerActions:
         if row["host"] and row["hints"].get("shelved_image"):
             await self._service.images.delete(db, row["hints"]["shelved_image"])
         for disk in await servers.get_disks(db, row["id"]):
-            if rescue_rebuild.is_left_over(disk, row):
+            if rescue_rebuild.is_leftover_disk(disk, row):
                 job_params = {"disk_id": disk["id"]}
                 await servers.add_job(db, self._service, call, "disk.drop", row["id"], **job_params)
 
     async def reset_network(self, call: ApiRequest) -> None:
         """Do nothing, because guest networks never need a reset."""
         async with self._database.read() as db:
-            await self._row(db, call)
+            await self._get_server(db, call)
         if call.microversion >= (2, 93):
             raise Fault(410, "The action was removed in this API microversion.")
 
@@ -413,15 +429,15 @@ class ServerActions:
         The server's image must declare that it has the agent.
         """
         async with self._database.read() as db:
-            row = await self._row(db, call)
-        servers.check_placed(row)
-        servers.check(row, "changePassword")
+            row = await self._get_server(db, call)
+        servers.check_on_host(row)
+        servers.check_state(row, "changePassword")
         if not image_properties.has_agent(row):
             raise conflict("QEMU guest agent is not enabled")
         password = call.body["changePassword"]["adminPass"]
         try:
-            user = image_properties.administrator(row)
-            await self._service.daemons.set_password(row["host"], row["id"], user, password)
+            user = image_properties.admin_user(row)
+            await self._service.agents.set_password(row["host"], row["id"], user, password)
         except RingstackError as error:
             raise conflict(
                 f"Failed to set admin password on {row['id']} because {error.message}"
@@ -432,16 +448,16 @@ class ServerActions:
         if call.microversion < (2, 17):
             raise bad_request("There is no such action: trigger_crash_dump")
         async with self._database.read() as db:
-            servers.check(await self._row(db, call), "trigger_crash_dump")
+            servers.check_state(await self._get_server(db, call), "trigger_crash_dump")
         raise not_implemented("trigger_crash_dump")
 
-    async def output(self, call: ApiRequest) -> dict[str, Any]:
+    async def console_output(self, call: ApiRequest) -> dict[str, Any]:
         """Return the last lines of the server's serial console output."""
         fields = call.body["os-getConsoleOutput"] or {}
         length = fields.get("length")
         async with self._database.read() as db:
-            row = await self._row(db, call, locked=True)
-        console_log = await consoles.output(self._service, row)
+            row = await self._get_server(db, call, locked=True)
+        console_log = await consoles.get_output(self._service, row)
         lines = console_log.split("\n")
         if length is not None and int(length) >= 0:
             lines = lines[-int(length) :] if int(length) else []

@@ -17,7 +17,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 API = "os_compute_api:"
-MANY, SINGLE = single_key_body("metadata", metadata), single_key_body("meta", metadata)
+METADATA_BODY, META_BODY = single_key_body("metadata", metadata), single_key_body("meta", metadata)
 TAGS = single_key_body("tags", array(tag, most=50))
 TAG_COUNT_MAX = 50
 
@@ -35,10 +35,10 @@ class Metadata:
         return with_project_variants(
             [
                 Route("GET", base_path, f"{rule}:index", self.list),
-                Route("POST", base_path, f"{rule}:create", self.add, 200, MANY),
-                Route("PUT", base_path, f"{rule}:update_all", self.replace, 200, MANY),
+                Route("POST", base_path, f"{rule}:create", self.add, 200, METADATA_BODY),
+                Route("PUT", base_path, f"{rule}:update_all", self.replace, 200, METADATA_BODY),
                 Route("GET", item_path, f"{rule}:show", self.show),
-                Route("PUT", item_path, f"{rule}:update", self.set, 200, SINGLE),
+                Route("PUT", item_path, f"{rule}:update", self.set, 200, META_BODY),
                 Route("DELETE", item_path, f"{rule}:delete", self.remove, 204),
             ]
         )
@@ -46,9 +46,9 @@ class Metadata:
     async def _write(
         self, db: Connection, row: Row, new: dict[str, str], *, action: str = "update"
     ) -> None:
-        servers.check(row, f"{action}_server_metadata")
-        await quotas.check_items(db, row["project_id"], "metadata_items", len(new))
-        await servers.change(db, self._service, row["id"], metadata=new)
+        servers.check_state(row, f"{action}_server_metadata")
+        await quotas.check_per_server_limit(db, row["project_id"], "metadata_items", len(new))
+        await servers.update(db, self._service, row["id"], metadata=new)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         async with self._database.read() as db:
@@ -128,7 +128,7 @@ class Tags:
     async def _write(self, db: Connection, call: ApiRequest, tags: set[str]) -> None:
         if len(tags) > TAG_COUNT_MAX:
             raise bad_request(f"The number of tags exceeded the per-server limit {TAG_COUNT_MAX}")
-        await servers.change(db, self._service, call.variables["server_id"], tags=sorted(tags))
+        await servers.update(db, self._service, call.variables["server_id"], tags=sorted(tags))
 
     async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Replace all tags."""
@@ -200,4 +200,4 @@ class Password:
         """Clear the stored password."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
-            await servers.change(db, self._service, row["id"], password=None)
+            await servers.update(db, self._service, row["id"], password=None)

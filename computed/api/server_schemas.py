@@ -37,7 +37,7 @@ HOSTNAME = text(1, 63, pattern=r"[a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?")
 DNS_LABEL = r"[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?"
 FULL_HOSTNAME = text(1, 255, pattern=rf"{DNS_LABEL}(\.{DNS_LABEL})*")
 DISK_CONFIG = choice("AUTO", "MANUAL")
-MAPPING = ObjectSchema(
+LEGACY_MAPPING = ObjectSchema(
     {
         "virtual_name": text(1, 255),
         "volume_id": uuid,
@@ -49,7 +49,7 @@ MAPPING = ObjectSchema(
         "connection_info": text(1, 255),
     }
 )
-MAPPING_2 = ObjectSchema(
+MAPPING_V2 = ObjectSchema(
     {
         "source_type": choice("volume", "image", "snapshot", "blank"),
         "destination_type": choice("local", "volume"),
@@ -86,7 +86,7 @@ UNSUPPORTED_HINTS = frozenset(
 )
 
 
-def hints(value: dict[str, Any], where: str) -> dict[str, Any]:
+def parse_hints(value: dict[str, Any], where: str) -> dict[str, Any]:
     """Validate scheduler hints and return those that the scheduler supports.
 
     As in Nova, unknown hints are assumed to be meant for other clouds' filters. They are not
@@ -127,7 +127,7 @@ def config_drive(value: Any, where: str) -> None:
     flag(value, where)
 
 
-def group(value: Any, where: str) -> None:
+def security_group(value: Any, where: str) -> None:
     """Validate a reference to a security group by name."""
     ObjectSchema({"name": text(1, 255)}, more=False)(value, where)
 
@@ -142,7 +142,7 @@ def _flavor(value: Any, where: str) -> None:
         raise invalid_field(where, value, "is not a reference to a flavor")
 
 
-COMMON: dict[str, Check] = {
+COMMON_FIELDS: dict[str, Check] = {
     "name": trimmed_name,
     "metadata": metadata,
     "OS-DCF:diskConfig": DISK_CONFIG,
@@ -157,18 +157,18 @@ COMMON: dict[str, Check] = {
     "hostname": HOSTNAME,
 }
 CREATE_FIELDS: dict[str, Check] = {
-    **COMMON,
+    **COMMON_FIELDS,
     "imageRef": _image,
     "flavorRef": _flavor,
     "networks": networks,
     "availability_zone": text(1, 255),
-    "block_device_mapping": array(MAPPING),
-    "block_device_mapping_v2": array(MAPPING_2),
+    "block_device_mapping": array(LEGACY_MAPPING),
+    "block_device_mapping_v2": array(MAPPING_V2),
     "config_drive": config_drive,
     "min_count": integer(1),
     "max_count": integer(1),
     "return_reservation_id": flag,
-    "security_groups": array(group),
+    "security_groups": array(security_group),
     "tags": array(tag, most=50, unique=True),
     "host": text(1, 255),
     "hypervisor_hostname": text(1, 255),
@@ -186,7 +186,7 @@ VERSIONS: dict[str, tuple[Version, Version]] = {
     "personality": ((2, 1), (2, 57)),
 }
 REBUILD_FIELDS: dict[str, Check] = {
-    **COMMON,
+    **COMMON_FIELDS,
     "imageRef": _image,
     "preserve_ephemeral": flag,
     "key_name": nullable(name),
@@ -197,11 +197,14 @@ REBUILD_VERSIONS = {
     "key_name": ((2, 54), (9, 0)),
     "user_data": ((2, 57), (9, 0)),
 }
-UPDATED: dict[str, Check] = {
-    key: COMMON[key]
+UPDATE_FIELDS: dict[str, Check] = {
+    key: COMMON_FIELDS[key]
     for key in ("name", "OS-DCF:diskConfig", "accessIPv4", "accessIPv6", "description", "hostname")
 }
-UPDATED_LOCALLY: dict[str, Check] = {**UPDATED, "user_data": nullable(base64_text(USER_DATA_CHARS))}
+INTERNAL_UPDATE_FIELDS: dict[str, Check] = {
+    **UPDATE_FIELDS,
+    "user_data": nullable(base64_text(USER_DATA_CHARS)),
+}
 
 
 def validate_fields(

@@ -18,10 +18,10 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 IN_PROGRESS = frozenset({"ACTIVE", "BUILD", "REBUILD", "RESIZE", "VERIFY_RESIZE", "REVERT_RESIZE"})
-ATTRIBUTE = "OS-EXT-SRV-ATTR:"
+ADMIN_PREFIX = "OS-EXT-SRV-ATTR:"
 
 
-class Context(NamedTuple):
+class ViewContext(NamedTuple):
     """Data needed to render a set of servers, in addition to their rows."""
 
     service: Service
@@ -30,12 +30,12 @@ class Context(NamedTuple):
     host_status: dict[str, str]
     groups: dict[str, set[str]]  # Security group names by port ID.
     admin: bool
-    specs: bool
+    show_extra_specs: bool
 
 
 async def load_context(
     db: Connection, service: Service, call: ApiRequest, server_rows: Sequence[Row]
-) -> Context:
+) -> ViewContext:
     """Load the data needed to render the given servers."""
     disks: dict[str, list[Row]] = defaultdict(list)
     nics: dict[str, list[Row]] = defaultdict(list)
@@ -59,7 +59,7 @@ async def load_context(
                 else ("DOWN" if row["forced_down"] else "UNKNOWN")
             )
             statuses[row["name"]] = "MAINTENANCE" if row["disabled"] else liveness
-    return Context(
+    return ViewContext(
         service,
         disks,
         nics,
@@ -82,7 +82,7 @@ def host_id(row: Row) -> str:
     return hashlib.sha224((row["project_id"] + row["host"]).encode()).hexdigest()
 
 
-def addresses(nics: Sequence[Row]) -> dict[str, list[dict[str, Any]]]:
+def render_addresses(nics: Sequence[Row]) -> dict[str, list[dict[str, Any]]]:
     """Return the addresses of the given interfaces, grouped by network name."""
     by_network: dict[str, list[dict[str, Any]]] = {}
     for nic in nics:
@@ -142,7 +142,7 @@ def render_attached_volumes(call: ApiRequest, disks: Sequence[Row]) -> list[dict
 
 
 def render_detail(
-    call: ApiRequest, row: Row, context: Context, *, single: bool = True
+    call: ApiRequest, row: Row, context: ViewContext, *, single: bool = True
 ) -> dict[str, Any]:
     """Return the detailed representation of a server.
 
@@ -161,11 +161,11 @@ def render_detail(
         "hostId": host_id(row),
         "image": render_embedded_image(call, row),
         "flavor": render_embedded_flavor(
-            call, row["flavor"], specs=context.specs and version >= (2, 47)
+            call, row["flavor"], specs=context.show_extra_specs and version >= (2, 47)
         ),
         "created": format_time(row["created_us"]),
         "updated": format_time(row["updated_us"]),
-        "addresses": addresses(nics),
+        "addresses": render_addresses(nics),
         "accessIPv4": row["access_ipv4"] or "",
         "accessIPv6": row["access_ipv6"] or "",
         "links": links(call, "servers", row["id"]),
@@ -177,7 +177,7 @@ def render_detail(
         "OS-SRV-USG:terminated_at": format_precise_time(row["terminated_us"]),
         "OS-EXT-STS:task_state": row["task_state"],
         "OS-EXT-STS:vm_state": row["vm_state"],
-        "OS-EXT-STS:power_state": states.POWER_NUMBERS[row["observed_power"]],
+        "OS-EXT-STS:power_state": states.POWER_STATE_CODES[row["observed_power"]],
         "os-extended-volumes:volumes_attached": render_attached_volumes(call, disks),
     }
     if status in IN_PROGRESS:
@@ -195,7 +195,7 @@ def render_detail(
     return body
 
 
-def group_names(row: Row, nics: Sequence[Row], context: Context) -> list[str]:
+def group_names(row: Row, nics: Sequence[Row], context: ViewContext) -> list[str]:
     """Return the security group names of a server's ports.
 
     While the server has no ports, return the groups requested at creation.
@@ -218,24 +218,24 @@ def render_fault(fault: Row) -> dict[str, Any]:
 def admin_fields(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Return the admin-only attributes, such as the host and the instance name."""
     attributes: dict[str, Any] = {
-        f"{ATTRIBUTE}host": row["host"],
-        f"{ATTRIBUTE}hypervisor_hostname": row["host"],
-        f"{ATTRIBUTE}instance_name": f"instance-{row['number']:08x}",
+        f"{ADMIN_PREFIX}host": row["host"],
+        f"{ADMIN_PREFIX}hypervisor_hostname": row["host"],
+        f"{ADMIN_PREFIX}instance_name": f"instance-{row['number']:08x}",
     }
     if call.microversion >= (2, 3):
         attributes |= {
-            f"{ATTRIBUTE}reservation_id": row["reservation_id"],
-            f"{ATTRIBUTE}launch_index": row["launch_index"],
-            f"{ATTRIBUTE}hostname": row["hostname"],
-            f"{ATTRIBUTE}kernel_id": "",
-            f"{ATTRIBUTE}ramdisk_id": "",
-            f"{ATTRIBUTE}root_device_name": f"/dev/{row['root_device']}",
-            f"{ATTRIBUTE}user_data": row["user_data"],
+            f"{ADMIN_PREFIX}reservation_id": row["reservation_id"],
+            f"{ADMIN_PREFIX}launch_index": row["launch_index"],
+            f"{ADMIN_PREFIX}hostname": row["hostname"],
+            f"{ADMIN_PREFIX}kernel_id": "",
+            f"{ADMIN_PREFIX}ramdisk_id": "",
+            f"{ADMIN_PREFIX}root_device_name": f"/dev/{row['root_device']}",
+            f"{ADMIN_PREFIX}user_data": row["user_data"],
         }
     return attributes
 
 
-def microversion_fields(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
+def microversion_fields(call: ApiRequest, row: Row, context: ViewContext) -> dict[str, Any]:
     """Return the fields that were added in later microversions."""
     version = call.microversion
     body: dict[str, Any] = {}
@@ -252,13 +252,15 @@ def microversion_fields(call: ApiRequest, row: Row, context: Context) -> dict[st
     if version >= (2, 73):
         body["locked_reason"] = row["locked_reason"]
     if version >= (2, 90):
-        body[f"{ATTRIBUTE}hostname"] = row["hostname"]
+        body[f"{ADMIN_PREFIX}hostname"] = row["hostname"]
     if version >= (2, 96):
         body["pinned_availability_zone"] = row["pinned_zone"]
     return body
 
 
-async def view(db: Connection, service: Service, call: ApiRequest, row: Row) -> dict[str, Any]:
+async def render_server(
+    db: Connection, service: Service, call: ApiRequest, row: Row
+) -> dict[str, Any]:
     """Load the related data of one server and return its detailed representation."""
     return render_detail(call, row, await load_context(db, service, call, [row]))
 

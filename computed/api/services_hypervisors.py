@@ -14,7 +14,7 @@ from computed.api.schemas import as_bool, flag
 from computed.db import hosts, servers
 from computed.fault import not_implemented
 from computed.scheduler import filters
-from computed.service import ZONE, Service
+from computed.service import DEFAULT_ZONE, Service
 from computed.times import format_precise_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
@@ -27,7 +27,7 @@ from core.sql.rows import Row
 
 API = "os_compute_api:"
 BINARY = "nova-compute"
-CONTROL = ("nova-scheduler", "nova-conductor")
+CONTROL_BINARIES = ("nova-scheduler", "nova-conductor")
 REASON = text(1, 255, pattern=r"\S([\s\S]*\S)?")
 TOTALS = (
     "current_workload",
@@ -69,7 +69,11 @@ class Services:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        base_path, item_path, rule = "/os-services", "/os-services/{service_id}", f"{API}os-services"
+        base_path, item_path, rule = (
+            "/os-services",
+            "/os-services/{service_id}",
+            f"{API}os-services",
+        )
         legacy_routes = [
             Route("PUT", f"{base_path}/{verb}", f"{rule}:update", self.legacy_update, 200, UPDATE)
             for verb in ("enable", "disable", "disable-log-reason", "force-down")
@@ -99,10 +103,10 @@ class Services:
             body["forced_down"] = row["forced_down"]
         return body
 
-    def _control(self) -> list[Row]:
+    def _control_services(self) -> list[Row]:
         """Return the control services, which run in this process and so are always up."""
         control_services = []
-        for number, binary in enumerate(CONTROL):
+        for number, binary in enumerate(CONTROL_BINARIES):
             control_services.append(
                 {
                     "binary": binary,
@@ -118,7 +122,7 @@ class Services:
             )
         return control_services
 
-    def _compute(self, row: Row) -> Row:
+    def _compute_service(self, row: Row) -> Row:
         state = "up" if hosts.is_alive(self._service, row) else "down"
         return {**row, "binary": BINARY, "state": state}
 
@@ -127,8 +131,8 @@ class Services:
         call.allow()
         async with self._database.read() as db:
             aggregates = await hosts.aggregates(db)
-            compute_services = [self._compute(row) for row in await hosts.list_all(db)]
-        entries = [(row, "internal") for row in self._control()]
+            compute_services = [self._compute_service(row) for row in await hosts.list_all(db)]
+        entries = [(row, "internal") for row in self._control_services()]
         entries += [(row, hosts.zone_of(aggregates, row["name"])) for row in compute_services]
         for name, column in (("host", "name"), ("binary", "binary")):
             filter_value = call.query.get(name)
@@ -169,7 +173,7 @@ class Services:
                 columns["forced_down"] = as_bool(fields["forced_down"])
             row = await self._update_host(db, row, columns)
             zone = hosts.zone_of(await hosts.aggregates(db), row["name"])
-        return {"service": self._render(call, self._compute(row), zone)}
+        return {"service": self._render(call, self._compute_service(row), zone)}
 
     async def legacy_update(self, call: ApiRequest) -> dict[str, Any]:
         """Update a service identified by host and binary name (up to 2.52)."""
@@ -216,7 +220,10 @@ class Services:
                 raise Fault(404, f"Service {service_id[:80]} could not be found.")
             if await servers.list_on_host(db, row["name"]):
                 raise Fault(409, "Unable to delete compute service that is hosting instances.")
-            migrating_from = servers.TABLE.c.old_host == row["name"], servers.TABLE.c.deleted_us == 0
+            migrating_from = (
+                servers.TABLE.c.old_host == row["name"],
+                servers.TABLE.c.deleted_us == 0,
+            )
             if await rows.count(db, servers.TABLE, *migrating_from):
                 raise Fault(
                     409, "Unable to delete compute service that has in-progress migrations."
@@ -283,9 +290,9 @@ class Hypervisors:
         if version >= (2, 88):
             body["uptime"] = None
             return body
-        return body | await self._sizes(db, call, row)
+        return body | await self._capacity_fields(db, call, row)
 
-    async def _sizes(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+    async def _capacity_fields(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         """Return the capacity and usage fields, which exist up to microversion 2.87."""
         usage = await hosts.usage(db, row["id"])
         count = len(await servers.list_on_host(db, row["name"]))
@@ -331,9 +338,9 @@ class Hypervisors:
                 await self._with_servers(db, call, self._render_summary(call, row))
                 for row in page.rows
             ]
-        return {"hypervisors": rendered} | self._link(call, page)
+        return {"hypervisors": rendered} | self._next_link(call, page)
 
-    def _link(self, call: ApiRequest, page: listing.Page) -> dict[str, Any]:
+    def _next_link(self, call: ApiRequest, page: listing.Page) -> dict[str, Any]:
         if call.microversion < (2, 33):
             return {}
         key = "id" if call.microversion >= (2, 53) else "number"
@@ -362,7 +369,7 @@ class Hypervisors:
                 await self._with_servers(db, call, await self._render_detail(db, call, row))
                 for row in page.rows
             ]
-        return {"hypervisors": rendered} | self._link(call, page)
+        return {"hypervisors": rendered} | self._next_link(call, page)
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
         hypervisor_id = call.variables["hypervisor_id"]
@@ -393,7 +400,9 @@ class Hypervisors:
         """Return capacity and usage totals over all hypervisors."""
         call.allow()
         async with self._database.read() as db:
-            host_sizes = [await self._sizes(db, call, row) for row in await hosts.list_all(db)]
+            host_sizes = [
+                await self._capacity_fields(db, call, row) for row in await hosts.list_all(db)
+            ]
         totals = {name: sum(sizes[name] for sizes in host_sizes) for name in TOTALS}
         return {"hypervisor_statistics": {**totals, "count": len(host_sizes)}}
 
@@ -462,7 +471,7 @@ class LegacyHosts:
                 (row["name"], "compute", hosts.zone_of(aggregates, row["name"]))
                 for row in await hosts.list_all(db)
             ]
-        entries += [(self._service.node, name[5:], "internal") for name in CONTROL]
+        entries += [(self._service.node, name[5:], "internal") for name in CONTROL_BINARIES]
         rendered = [
             {"host_name": name, "service": kind, "zone": in_zone}
             for name, kind, in_zone in entries
@@ -541,7 +550,7 @@ class Zones:
             ]
         )
 
-    def _available(self, host_rows: list[Row]) -> bool:
+    def _is_available(self, host_rows: list[Row]) -> bool:
         return any(not row["disabled"] for row in host_rows)
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
@@ -552,10 +561,10 @@ class Zones:
         rendered = [
             {
                 "zoneName": name,
-                "zoneState": {"available": self._available(host_rows)},
+                "zoneState": {"available": self._is_available(host_rows)},
                 "hosts": None,
             }
-            for name, host_rows in (hosts_by_zone or {ZONE: []}).items()
+            for name, host_rows in (hosts_by_zone or {DEFAULT_ZONE: []}).items()
         ]
         return {"availabilityZoneInfo": rendered}
 
@@ -570,8 +579,8 @@ class Zones:
                 "zoneState": {"available": True},
                 "hosts": {
                     self._service.node: {
-                        name: self._entry(self._service.now_us(), active=True, up=True)
-                        for name in CONTROL
+                        name: self._render_service(self._service.now_us(), active=True, up=True)
+                        for name in CONTROL_BINARIES
                     }
                 },
             }
@@ -579,7 +588,7 @@ class Zones:
         for name, host_rows in hosts_by_zone.items():
             services_by_host = {
                 row["name"]: {
-                    BINARY: self._entry(
+                    BINARY: self._render_service(
                         row["heartbeat_us"],
                         active=not row["disabled"],
                         up=hosts.is_alive(self._service, row),
@@ -587,9 +596,9 @@ class Zones:
                 }
                 for row in host_rows
             }
-            state = {"available": self._available(host_rows)}
+            state = {"available": self._is_available(host_rows)}
             rendered.append({"zoneName": name, "zoneState": state, "hosts": services_by_host})
         return {"availabilityZoneInfo": rendered}
 
-    def _entry(self, heartbeat_us: int, *, active: bool, up: bool) -> dict[str, Any]:
+    def _render_service(self, heartbeat_us: int, *, active: bool, up: bool) -> dict[str, Any]:
         return {"active": active, "available": up, "updated_at": format_precise_time(heartbeat_us)}

@@ -18,7 +18,7 @@ from core.api.route import Route
 from core.api.schema import ObjectSchema, any_object, any_value, nullable, text
 
 API = "os_compute_api:os-volumes"
-UNTIL = (2, 35)
+LAST_PROXY_VERSION = (2, 35)
 VOLUME = single_key_body(
     "volume",
     ObjectSchema(
@@ -100,25 +100,43 @@ class VolumeProxy:
         snapshot_rule = f"{API}:snapshots"
         return with_project_variants(
             [
-                Route("GET", volumes_path, f"{API}:list", self.volumes),
-                Route("GET", f"{volumes_path}/detail", f"{API}:detail", self.volumes),
+                Route("GET", volumes_path, f"{API}:list", self.list_volumes),
+                Route("GET", f"{volumes_path}/detail", f"{API}:detail", self.list_volumes),
                 Route("POST", volumes_path, f"{API}:create", self.create, 200, VOLUME),
-                Route("GET", f"{volumes_path}/{{name}}", f"{API}:show", self.volume),
+                Route("GET", f"{volumes_path}/{{name}}", f"{API}:show", self.show_volume),
                 Route("DELETE", f"{volumes_path}/{{name}}", f"{API}:delete", self.delete, 202),
-                Route("GET", snapshots_path, f"{snapshot_rule}:list", self.snapshots),
-                Route("GET", f"{snapshots_path}/detail", f"{snapshot_rule}:detail", self.snapshots),
-                Route("POST", snapshots_path, f"{snapshot_rule}:create", self.create_snapshot, 200, SNAPSHOT),
-                Route("GET", f"{snapshots_path}/{{name}}", f"{snapshot_rule}:show", self.snapshot),
+                Route("GET", snapshots_path, f"{snapshot_rule}:list", self.list_snapshots),
                 Route(
-                    "DELETE", f"{snapshots_path}/{{name}}", f"{snapshot_rule}:delete", self.delete_snapshot, 202
+                    "GET",
+                    f"{snapshots_path}/detail",
+                    f"{snapshot_rule}:detail",
+                    self.list_snapshots,
+                ),
+                Route(
+                    "POST",
+                    snapshots_path,
+                    f"{snapshot_rule}:create",
+                    self.create_snapshot,
+                    200,
+                    SNAPSHOT,
+                ),
+                Route(
+                    "GET", f"{snapshots_path}/{{name}}", f"{snapshot_rule}:show", self.show_snapshot
+                ),
+                Route(
+                    "DELETE",
+                    f"{snapshots_path}/{{name}}",
+                    f"{snapshot_rule}:delete",
+                    self.delete_snapshot,
+                    202,
                 ),
             ],
-            until=UNTIL,
+            until=LAST_PROXY_VERSION,
         )
 
     async def _forward(self, call: ApiRequest, method: str, path: str, body: Any = None) -> Any:
         call.allow(of={"project_id": caller_project(call)})
-        status, response_body = await self._service.apps.ask(
+        status, response_body = await self._service.apps.request(
             call, method, f"/volume/v3{path}", body
         )
         if status < 300:
@@ -133,14 +151,14 @@ class VolumeProxy:
         start = listing.integer_param(call, "offset") or 0
         return list(items[start : start + listing.limit_of(call)])
 
-    async def volumes(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_volumes(self, call: ApiRequest) -> dict[str, Any]:
         """List volumes."""
         limit, offset = listing.limit_of(call), listing.integer_param(call, "offset") or 0
         query = urlencode({"limit": limit, "offset": offset})
         response_body = await self._forward(call, "GET", f"/volumes/detail?{query}")
         return {"volumes": [render_volume(volume) for volume in response_body["volumes"]]}
 
-    async def volume(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_volume(self, call: ApiRequest) -> dict[str, Any]:
         """Show a volume."""
         path = f"/volumes/{quote(call.variables['name'], safe='')}"
         return {"volume": render_volume((await self._forward(call, "GET", path))["volume"])}
@@ -164,16 +182,17 @@ class VolumeProxy:
         """Delete a volume."""
         await self._forward(call, "DELETE", f"/volumes/{quote(call.variables['name'], safe='')}")
 
-    async def snapshots(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_snapshots(self, call: ApiRequest) -> dict[str, Any]:
         """List snapshots."""
         response_body = await self._forward(call, "GET", "/snapshots/detail")
         return {
             "snapshots": [
-                render_snapshot(snapshot) for snapshot in self._page(call, response_body["snapshots"])
+                render_snapshot(snapshot)
+                for snapshot in self._page(call, response_body["snapshots"])
             ]
         }
 
-    async def snapshot(self, call: ApiRequest) -> dict[str, Any]:
+    async def show_snapshot(self, call: ApiRequest) -> dict[str, Any]:
         """Show a snapshot."""
         path = f"/snapshots/{quote(call.variables['name'], safe='')}"
         return {"snapshot": render_snapshot((await self._forward(call, "GET", path))["snapshot"])}

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from computed.api.server_schemas import MAPPING_2
+from computed.api.server_schemas import MAPPING_V2
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.sql.rows import Row
@@ -32,7 +32,7 @@ class ImageMapping(msgspec.Struct, frozen=True):
     no_device: bool | None = None
 
 
-def mappings_in(image: Image | None) -> list[Row]:
+def image_mappings(image: Image | None) -> list[Row]:
     """Return the block device mappings in an image's properties.
 
     An image of a volume-backed server contains nothing else. This function is pure.
@@ -60,14 +60,14 @@ def mappings_in(image: Image | None) -> list[Row]:
     ]
     for mapping in mappings:  # Apply the same schema as to a request's mappings.
         try:
-            MAPPING_2({name: value for name, value in mapping.items() if value is not None}, "it")
+            MAPPING_V2({name: value for name, value in mapping.items() if value is not None}, "it")
         except Fault as fault:
             text = f"Block Device Mapping is Invalid: in the image's mapping: {fault.message}"
             raise bad_request(text) from None
     return mappings
 
 
-def mappings_of(call: ApiRequest, fields: Row, image: Image | None = None) -> list[Row]:
+def merged_mappings(call: ApiRequest, fields: Row, image: Image | None = None) -> list[Row]:
     """Return the request's and the image's block device mappings in the v2 format.
 
     The image's mappings come last. As in Nova, the request wins if both name the same device.
@@ -76,7 +76,7 @@ def mappings_of(call: ApiRequest, fields: Row, image: Image | None = None) -> li
         Fault: 400 if a mapping is invalid.
     """
     legacy, v2 = fields.get("block_device_mapping"), fields.get("block_device_mapping_v2")
-    from_image = mappings_in(image)
+    from_image = image_mappings(image)
     if any(mapping.get("boot_index") == 0 for mapping in from_image):
         # Clients also send a mapping for the image itself. Boot from the image's own mapping
         # instead.
@@ -112,13 +112,17 @@ def mappings_of(call: ApiRequest, fields: Row, image: Image | None = None) -> li
             )
         if not entry.get("no_device"):
             requested.append(entry)
-    requested_devices = {device_of(mapping.get("device_name")) for mapping in requested} - {""}
+    requested_devices = {parse_device_name(mapping.get("device_name")) for mapping in requested} - {
+        ""
+    }
     return requested + [
-        mapping for mapping in from_image if device_of(mapping.get("device_name")) not in requested_devices
+        mapping
+        for mapping in from_image
+        if parse_device_name(mapping.get("device_name")) not in requested_devices
     ]
 
 
-def device_of(device_path: Any) -> str:
+def parse_device_name(device_path: Any) -> str:
     """Return a device name without `/dev/`, or raise Fault 400 if it is invalid."""
     name = str(device_path or "").removeprefix("/dev/")
     if name and not re.fullmatch(r"[a-z]{1,8}[a-z0-9]{0,8}", name):

@@ -99,7 +99,7 @@ async def resolve_nics(
 async def _requested_nics(
     db: Connection, service: Service, call: ApiRequest, requested: list[Row], project_id: str
 ) -> list[Row]:
-    networks = await _networks(
+    networks = await _get_usable_networks(
         db, service, call, [str(entry["uuid"]) for entry in requested if entry.get("uuid")]
     )
     nic_rows: list[Row] = []
@@ -131,7 +131,7 @@ async def _requested_nics(
     return nic_rows
 
 
-async def _networks(
+async def _get_usable_networks(
     db: Connection, service: Service, call: ApiRequest, ids: list[str]
 ) -> dict[str, Network]:
     for network_id in ids:
@@ -201,7 +201,7 @@ async def default_network(service: Service, call: ApiRequest) -> str:
         Fault: 400 if the network cannot be allocated.
     """
     path = f"/network/v2.0/auto-allocated-topology/{call.identity.project_id}"
-    status, body = await service.apps.ask(call, "GET", path)
+    status, body = await service.apps.request(call, "GET", path)
     if status != 200:
         raise bad_request(
             f"Unable to automatically allocate a network for project {call.identity.project_id}"

@@ -14,7 +14,7 @@ import msgspec
 
 from computed.api.schemas import UUID, as_bool
 from computed.create import local_disks
-from computed.create.block_device_mappings import device_of, mappings_in, mappings_of
+from computed.create.block_device_mappings import image_mappings, merged_mappings, parse_device_name
 from computed.db import flavors
 from computed.guest import image_properties
 from computed.service import Service
@@ -27,9 +27,9 @@ from core.sql.rows import Row
 from imaged.image_api import Image
 
 GIB = 1 << 30
-LETTERS = "abcdefghijklmnopqrstuvwxy"  # sdz is reserved for the config drive
-PREFIXES = {"virtio": "vd", "ide": "hd"}  # Device name prefix by bus; other buses use "sd".
-SOURCES = {
+DEVICE_LETTERS = "abcdefghijklmnopqrstuvwxy"  # sdz is reserved for the config drive
+DEVICE_PREFIXES = {"virtio": "vd", "ide": "hd"}  # Device name prefix by bus; other buses use "sd".
+SOURCE_DESTINATION_PAIRS = {
     ("volume", "volume"),
     ("snapshot", "volume"),
     ("image", "volume"),
@@ -74,7 +74,7 @@ async def get_image(db: Connection, service: Service, call: ApiRequest, referenc
 
 def check_hardware(properties: Mapping[str, Any], label: str) -> None:
     """Raise Fault 400 if the image properties require unsupported hardware."""
-    if unknown := image_properties.unknown_hardware(properties):
+    if unknown := image_properties.unsupported_hardware(properties):
         raise bad_request(f"{label} requires unsupported hardware: {unknown[:80]}.")
 
 
@@ -87,7 +87,7 @@ def check_buses(properties: Mapping[str, Any], disks: Iterable[Row]) -> None:
         )
 
 
-def frozen_image(image: Image) -> Row:
+def embedded_image(image: Image) -> Row:
     """Return the image attributes that a server stores a copy of.
 
     Raises:
@@ -122,16 +122,18 @@ async def boot_image_metadata(
         Fault: 400 if the image is unusable or requires unsupported hardware.
     """
     if image is not None:
-        return frozen_image(image)
+        return embedded_image(image)
     roots = (
-        mapping for mapping in mappings_of(call, fields) if str(mapping.get("boot_index")) == "0"
+        mapping
+        for mapping in merged_mappings(call, fields)
+        if str(mapping.get("boot_index")) == "0"
     )
     root = next(roots, Row())
     source, uuid = root.get("source_type") or "volume", str(root.get("uuid") or "")
     if source == "blank" or not UUID.fullmatch(uuid):
         return {}
     if source == "image":
-        return frozen_image(await get_image(db, service, call, uuid))
+        return embedded_image(await get_image(db, service, call, uuid))
     find = service.volumes.snapshot if source == "snapshot" else service.volumes.volume
     try:
         boot_source = await find(db, call, uuid)
@@ -156,7 +158,7 @@ async def get_disk_image(
         Fault: 400 if the image is unavailable, has no disk or needs unsupported hardware.
     """
     image = await get_image(db, service, call, reference)
-    if not image.size and mappings_in(image):
+    if not image.size and image_mappings(image):
         raise bad_request(f"Image {image.id} only references volume snapshots and has no disk.")
     check_hardware(image.properties, f"Image {image.id}")
     return image
@@ -213,19 +215,19 @@ def disk_row(service: Service, source: str, source_id: str, **columns: Any) -> R
     }
 
 
-def root_disk_row(service: Service, image: Image, flavor: Row, room_gb: int = 0) -> Row:
+def root_disk_row(service: Service, image: Image, flavor: Row, max_size_gb: int = 0) -> Row:
     """Return a local root disk that clones an image.
 
     Its size comes from the flavor, or from the image if the flavor specifies none.
 
-    The image's `min_disk` cannot enlarge the disk beyond `room_gb`, because no quota covers local
-    disks.
+    The image's `min_disk` cannot enlarge the disk beyond `max_size_gb`, because no quota covers
+    local disks.
 
     Raises:
         Fault: 400 if `min_disk` exceeds the allowed size.
     """
     image_gb = -(-max(image.virtual_size, image.size, 1) // GIB)
-    if image.min_disk > max(flavor["disk_gb"], image_gb, room_gb):
+    if image.min_disk > max(flavor["disk_gb"], image_gb, max_size_gb):
         raise bad_request(
             "Flavor's disk is smaller than the minimum size specified in image metadata, "
             f"{image.min_disk} GiB."
@@ -301,7 +303,7 @@ async def build_disk_rows(
     """
     properties = origin.get("properties", {})
     bus = image_properties.disk_bus(properties)
-    mappings = mappings_of(call, fields, image)
+    mappings = merged_mappings(call, fields, image)
     disks = [
         await _mapping_disk_row(
             db, service, call, mapping, image=image, flavor=flavor, properties=properties
@@ -349,16 +351,18 @@ def assign_device_names(disks: list[Row]) -> list[Row]:
         raise bad_request("Block Device Mapping is Invalid: two devices have the same name.")
     used_names = set[str]()
     for position, row in enumerate(disks):
-        row |= {"position": position, "device": free_device(used_names, row["bus"])}
+        row |= {"position": position, "device": next_device_name(used_names, row["bus"])}
         used_names.add(row["device"])
     return disks
 
 
-def free_device(used_names: set[str], bus: str = "virtio") -> str:
+def next_device_name(used_names: set[str], bus: str = "virtio") -> str:
     """Return the first free device name on a bus, or raise Fault 403 if none is left."""
-    if len(used_names) < len(LETTERS):
-        prefix = PREFIXES.get(bus, "sd")
-        return next(name for letter in LETTERS if (name := prefix + letter) not in used_names)
+    if len(used_names) < len(DEVICE_LETTERS):
+        prefix = DEVICE_PREFIXES.get(bus, "sd")
+        return next(
+            name for letter in DEVICE_LETTERS if (name := prefix + letter) not in used_names
+        )
     raise Fault(
         403,
         "The maximum allowed number of disk devices to attach to a single instance has been "
@@ -381,7 +385,7 @@ async def _mapping_disk_row(
     target = mapping.get("destination_type") or (
         "local" if source in {"image", "blank"} else "volume"
     )
-    if (source, target) not in SOURCES:
+    if (source, target) not in SOURCE_DESTINATION_PAIRS:
         raise bad_request(
             "Block Device Mapping is Invalid: this combination of source and destination is "
             "not supported."
@@ -394,7 +398,7 @@ async def _mapping_disk_row(
     columns: Row = {
         "boot_index": -1 if index is None or int(index) < 0 else int(index),
         "delete_with_server": as_bool(mapping.get("delete_on_termination", False)),
-        "device": device_of(mapping.get("device_name")),
+        "device": parse_device_name(mapping.get("device_name")),
         "tag": mapping.get("tag"),
         "volume_type": mapping.get("volume_type"),
         "size_gb": size,
@@ -404,15 +408,17 @@ async def _mapping_disk_row(
         if columns["volume_type"]:  # A local disk is created with the service's permissions.
             raise bad_request("Block Device Mapping is Invalid: a local disk has no volume type.")
         if source == "blank":
-            columns |= _blank_local(mapping.get("guest_format") or "", size, flavor)
-        return _local(service, source, str(uuid), columns, image=image, flavor=flavor)
+            columns |= _blank_disk_columns(mapping.get("guest_format") or "", size, flavor)
+        return _local_disk_row(service, source, str(uuid), columns, image=image, flavor=flavor)
     if source in {"image", "blank"} and not size:
         raise bad_request(
             "Block Device Mapping is Invalid: Images with destination_type 'volume' need to "
             "have a non-zero size specified"
         )
     if source == "volume":
-        return await _volume(db, service, call, str(uuid), columns, imaged=image is not None)
+        return await _volume_disk_row(
+            db, service, call, str(uuid), columns, imaged=image is not None
+        )
     if source == "snapshot":
         try:
             snapshot = await service.volumes.snapshot(db, call, str(uuid))
@@ -443,7 +449,7 @@ def _kind_and_bus(mapping: Row, properties: Mapping[str, Any], *, local: bool) -
     }
 
 
-def _blank_local(guest_format: str, size: int, flavor: Row) -> Row:
+def _blank_disk_columns(guest_format: str, size: int, flavor: Row) -> Row:
     """Return the size and file system columns of a blank local disk.
 
     `size` is in MiB for swap and in GiB otherwise. A size of 0 selects the flavor's size.
@@ -456,7 +462,7 @@ def _blank_local(guest_format: str, size: int, flavor: Row) -> Row:
     return {"size_gb": -(-size_mb // 1024), "filesystem": swap}
 
 
-def _local(
+def _local_disk_row(
     service: Service, source: str, uuid: str, columns: Row, *, image: Image | None, flavor: Row
 ) -> Row:
     if source == "image":
@@ -469,7 +475,7 @@ def _local(
     return disk_row(service, "blank", "", **columns)
 
 
-async def _volume(
+async def _volume_disk_row(
     db: Connection,
     service: Service,
     call: ApiRequest,
@@ -523,7 +529,7 @@ PASSWORD_CHARS = 12
 def generate_password(service: Service) -> str:
     """Return a random password."""
     random_bytes = service.env.random_bytes(PASSWORD_CHARS)
-    return "".join(ALPHABET[byte % len(ALPHABET)] for byte in random_bytes)
+    return "".join(ALPHABET[byte % len(PASSWORD_ALPHABET)] for byte in random_bytes)
 
 
 async def create_queued_image(
@@ -567,7 +573,9 @@ async def create_queued_image(
         "min_ram": server["image"].get("min_ram", 0),
     }
     try:
-        image = await service.images.create(db, call, new_image(all_properties, attributes), root_gb)
+        image = await service.images.create(
+            db, call, new_image(all_properties, attributes), root_gb
+        )
     except Fault:
         raise
     except Refused as error:

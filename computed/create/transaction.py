@@ -31,9 +31,9 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged.image_api import Image
 
-BUILD_S = 900  # Allows time to convert the image first.
+BUILD_DEADLINE_S = 900  # Allows time to convert the image first.
 SERVER_COUNT_MAX = 1000
-ZERO_DISK = (
+ZERO_DISK_RULE = (
     # Restricted because no quota covers a disk sized by its image.
     "os_compute_api:servers:create:zero_disk_flavor"
 )
@@ -45,7 +45,7 @@ class CreateRequest(NamedTuple):
     fields: Row
     flavor: Row
     image: Image | None
-    origin: Row
+    boot_image: Row
     disks: list[Row]
     nics: Nics
     groups: list[str]
@@ -56,7 +56,7 @@ class CreateRequest(NamedTuple):
     max_count: int
 
 
-def counts_of(fields: Row) -> tuple[int, int]:
+def parse_counts(fields: Row) -> tuple[int, int]:
     """Return the requested `min_count` and `max_count`, or raise Fault 400."""
     min_count = int(fields.get("min_count") or 1)
     max_count = int(fields.get("max_count") or min_count)
@@ -67,7 +67,7 @@ def counts_of(fields: Row) -> tuple[int, int]:
     return min_count, max_count
 
 
-async def zone_of(db: Connection, call: ApiRequest, fields: Row) -> tuple[str, str]:
+async def resolve_zone_and_host(db: Connection, call: ApiRequest, fields: Row) -> tuple[str, str]:
     """Return the requested availability zone and host.
 
     Administrators may force a host with the syntax `zone:host`.
@@ -109,7 +109,9 @@ async def get_keypair(db: Connection, call: ApiRequest, name: str | None) -> Row
     return row
 
 
-async def get_server_group(db: Connection, call: ApiRequest, hints: Row, new_members: int) -> Row | None:
+async def get_server_group(
+    db: Connection, call: ApiRequest, hints: Row, new_members: int
+) -> Row | None:
     """Return the server group in the `group` hint, or None if there is no such hint.
 
     Raises:
@@ -149,11 +151,11 @@ async def _resolve_references(
     db: Connection, service: Service, call: ApiRequest, fields: Row, hints: Row
 ) -> CreateRequest:
     image = None
-    min_count, max_count = counts_of(fields)
+    min_count, max_count = parse_counts(fields)
     if fields.get("imageRef"):
         image = await create_request.get_image(db, service, call, fields["imageRef"])
     flavor = await create_request.get_flavor(db, call, fields["flavorRef"])
-    zone, host = await zone_of(db, call, fields)
+    zone, host = await resolve_zone_and_host(db, call, fields)
     groups = list(
         dict.fromkeys(group.get("name", "default") for group in fields.get("security_groups") or ())
     )
@@ -166,16 +168,29 @@ async def _resolve_references(
     )
     if image is not None:
         create_request.check_size(image, flavor, local=disks[0]["hidden"])
-    if disks[0]["hidden"] and not flavor["disk_gb"] and not call.is_allowed(ZERO_DISK):
+    if disks[0]["hidden"] and not flavor["disk_gb"] and not call.is_allowed(ZERO_DISK_RULE):
         raise Fault(403, "Only volume-backed servers are allowed for flavors with zero disk.")
     project_id = call.identity.project_id
     nics = await nic_request.resolve_nics(db, service, call, fields, groups, project_id=project_id)
     if max_count > 1 and any(row["source"] == "volume" for row in disks):
         raise bad_request("Cannot attach one or more volumes to multiple instances")
-    if max_count > 1 and any(row["port_id"] or row["requested"].get("address") for row in nics.rows):
+    if max_count > 1 and any(
+        row["port_id"] or row["requested"].get("address") for row in nics.rows
+    ):
         raise bad_request("Unable to launch multiple instances with a single configured port ID.")
     return CreateRequest(
-        fields, flavor, image, boot_image, disks, nics, groups, zone, host, hints, min_count, max_count
+        fields,
+        flavor,
+        image,
+        boot_image,
+        disks,
+        nics,
+        groups,
+        zone,
+        host,
+        hints,
+        min_count,
+        max_count,
     )
 
 
@@ -191,7 +206,7 @@ async def create(
     flavor = await flavors.get(db, resolved.flavor["id"])
     keypair = await get_keypair(db, call, fields.get("key_name"))
     group = await get_server_group(db, call, resolved.hints, resolved.max_count)
-    await check_items(db, identity.project_id, fields)
+    await check_per_server_quotas(db, identity.project_id, fields)
     count = resolved.max_count
     await quotas.check(
         db,
@@ -219,7 +234,7 @@ async def create(
     return created
 
 
-async def check_items(db: Connection, project_id: str, fields: Row) -> None:
+async def check_per_server_quotas(db: Connection, project_id: str, fields: Row) -> None:
     """Raise Fault 403 if the metadata or injected files exceed per-server quotas."""
     files = fields.get("personality") or []
     counts = {
@@ -232,7 +247,7 @@ async def check_items(db: Connection, project_id: str, fields: Row) -> None:
     }
     for name, count in counts.items():
         if count:
-            await quotas.check_items(db, project_id, name, count)
+            await quotas.check_per_server_limit(db, project_id, name, count)
 
 
 def root_image_id(resolved: CreateRequest) -> str:
@@ -269,8 +284,8 @@ def server_row(
         "observed_fault": "",
         "observed_vnc": 0,
         "image_id": root_image_id(resolved),
-        "image": resolved.origin,
-        "flavor": flavors.frozen(resolved.flavor),
+        "image": resolved.boot_image,
+        "flavor": flavors.embedded_flavor(resolved.flavor),
         "flavor_id": resolved.flavor["id"],
         "old_flavor": None,
         "old_host": None,
@@ -334,7 +349,7 @@ async def _insert_server(
         changes = {"host": selection.host.name, "availability_zone": selection.host.zone}
         # In a multi-create, each server claims its devices later, in its own transaction.
         if resolved.max_count == 1:
-            failure = await _claim(db, service, {**row, **changes})
+            failure = await _claim_devices(db, service, {**row, **changes})
     if failure:
         changes = {
             "vm_state": states.ERROR,
@@ -348,13 +363,19 @@ async def _insert_server(
         await delete_device_rows(db, row["id"])
     else:
         await servers.add_job(
-            db, service, call, "server.build", row["id"], deadline_s=BUILD_S, action_id=action_id
+            db,
+            service,
+            call,
+            "server.build",
+            row["id"],
+            deadline_s=BUILD_DEADLINE_S,
+            action_id=action_id,
         )
-    await servers.change(db, service, row["id"], **changes)
+    await servers.update(db, service, row["id"], **changes)
     return {**row, **changes}
 
 
-async def _claim(db: Connection, service: Service, row: Row) -> str:
+async def _claim_devices(db: Connection, service: Service, row: Row) -> str:
     """Claim a new server's volumes, attachments and ports atomically.
 
     As in Nova, a server that cannot get any address is still created, in ERROR.
@@ -370,7 +391,9 @@ async def _claim(db: Connection, service: Service, row: Row) -> str:
         async with db.begin_nested():
             await devices.claim(db, service, row)
     except Conflict as error:
-        fault_type = bad_request if error.code in {"IpAddressInUse", "PortNotUsableDNS"} else conflict
+        fault_type = (
+            bad_request if error.code in {"IpAddressInUse", "PortNotUsableDNS"} else conflict
+        )
         raise fault_type(error.message) from None
     except NotFound as error:
         raise bad_request(error.message) from None

@@ -29,7 +29,7 @@ async def get_allocations(db: Connection, consumer_id: str) -> dict[str, dict[st
     return amounts
 
 
-async def put(
+async def set_allocations(
     db: Connection, service: Service, consumer_id: str, desired: Amounts, *, owner: Row
 ) -> None:
     """Replace all allocations of a consumer.
@@ -68,7 +68,7 @@ async def put(
     ]
     if allocation_rows:
         await db.execute(sa.insert(table), allocation_rows)
-    await _consumer(db, consumer_id, owner, now_us, keep=bool(allocation_rows))
+    await _update_consumer(db, consumer_id, owner, now_us, keep=bool(allocation_rows))
 
 
 ADD_USED = (
@@ -79,7 +79,7 @@ ADD_USED = (
 )
 
 
-async def _consumer(
+async def _update_consumer(
     db: Connection, consumer_id: str, owner: Row, now_us: int, *, keep: bool
 ) -> None:
     table = tables.consumer
@@ -102,7 +102,7 @@ async def _consumer(
 
 async def release(db: Connection, service: Service, consumer_id: str) -> None:
     """Release all allocations of a consumer."""
-    await put(db, service, consumer_id, {}, owner={"project_id": "", "user_id": ""})
+    await set_allocations(db, service, consumer_id, {}, owner={"project_id": "", "user_id": ""})
 
 
 async def move(db: Connection, service: Service, source: str, target: str, *, owner: Row) -> None:
@@ -111,15 +111,22 @@ async def move(db: Connection, service: Service, source: str, target: str, *, ow
     A resize uses this to keep the old claim for a revert.
     """
     amounts = await get_allocations(db, source)
-    await put(db, service, target, amounts, owner=owner)
+    await set_allocations(db, service, target, amounts, owner=owner)
     await release(db, service, source)
 
 
 async def recount(db: Connection, provider_id: str, resource_class: str) -> None:
     """Recompute an inventory's `used` total from its allocations."""
     inventory_columns, claimed = tables.inventory.c, tables.allocation.c
-    allocation_conditions = (claimed.provider_id == provider_id, claimed.resource_class == resource_class)
-    used = sa.select(sa.func.coalesce(sa.func.sum(claimed.used), 0)).where(*allocation_conditions).scalar_subquery()
+    allocation_conditions = (
+        claimed.provider_id == provider_id,
+        claimed.resource_class == resource_class,
+    )
+    used = (
+        sa.select(sa.func.coalesce(sa.func.sum(claimed.used), 0))
+        .where(*allocation_conditions)
+        .scalar_subquery()
+    )
     inventory_conditions = (
         inventory_columns.provider_id == provider_id,
         inventory_columns.resource_class == resource_class,

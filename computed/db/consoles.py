@@ -9,7 +9,7 @@ from urllib.parse import quote
 import msgspec
 
 from computed.access import get_authorized_server
-from computed.contract import SCREEN, SERIAL
+from computed.contract import SERIAL, VNC
 from computed.db import servers
 from computed.service import Service
 from computed.tables import server as tables
@@ -23,7 +23,7 @@ PATH = "/screen"  # Where `computed.console_proxy` is served, next to the APIs.
 PREFIX = "rsc1."  # Lets log redaction recognize tokens (core/observability/redaction.py).
 TOKEN_BYTES = 24
 TOKEN_LIFETIME_US = 600_000_000
-KINDS = {("vnc", "novnc"): SCREEN, ("serial", "serial"): SERIAL}
+KINDS = {("vnc", "novnc"): VNC, ("serial", "serial"): SERIAL}
 UNSUPPORTED_TYPES = {
     ("vnc", "xvpvnc"),
     ("spice", "spice-html5"),
@@ -33,15 +33,15 @@ UNSUPPORTED_TYPES = {
 UNSUPPORTED_TYPES |= {("spice", "spice-direct")}
 
 
-async def output(service: Service, row: Row) -> str:
+async def get_output(service: Service, row: Row) -> str:
     """Return a server's serial console output.
 
     Raises:
         Fault: 404 if the host is unreachable, or 409 if the server is not ready.
     """
-    servers.check_placed(row)
+    servers.check_on_host(row)
     try:
-        log_bytes = await service.daemons.log(row["host"], row["id"])
+        log_bytes = await service.agents.log(row["host"], row["id"])
     except NotFound:
         return ""
     except Unavailable as error:
@@ -88,7 +88,7 @@ async def open_console(service: Service, call: ApiRequest, protocol: str, consol
     base_url = call.base.rpartition("/")[0] + PATH
     if kind == SERIAL:
         return f"ws{base_url.removeprefix('http')}/{SERIAL}?token={token}"
-    return f"{base_url}/vnc_lite.html?path={quote(f'{PATH}/{SCREEN}?token={token}', safe='')}"
+    return f"{base_url}/vnc_lite.html?path={quote(f'{PATH}/{VNC}?token={token}', safe='')}"
 
 
 async def get_by_token(service: Service, token: str) -> Row | None:

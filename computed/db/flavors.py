@@ -54,7 +54,7 @@ def visible_to(project_id: str) -> sa.ColumnElement[bool]:
     return sa.or_(TABLE.c.public, TABLE.c.id.in_(granted_ids))
 
 
-def frozen(row: Row) -> Row:
+def embedded_flavor(row: Row) -> Row:
     """Return the copy of a flavor that a server stores, unaffected by later changes.
 
     This function is pure.

@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from computed.contract import Capacity
 from computed.scheduler import filters
 from computed.scheduler.filters import HostView, Inventory, RequestSpec
-from computed.service import DOWN_AFTER_US, ZONE, Service
+from computed.service import DEFAULT_ZONE, DOWN_AFTER_US, Service
 from computed.tables import host as tables
 from computed.tables import provider as providers
 from core.errors import NotFound
@@ -185,7 +185,7 @@ def zone_of(aggregate_rows: list[Row], name: str) -> str:
     for aggregate in aggregate_rows:
         if name in aggregate["hosts"] and aggregate["metadata"].get(ZONE_KEY):
             return str(aggregate["metadata"][ZONE_KEY])
-    return ZONE
+    return DEFAULT_ZONE
 
 
 async def zones(db: Connection) -> dict[str, list[Row]]:
@@ -197,7 +197,9 @@ async def zones(db: Connection) -> dict[str, list[Row]]:
     return by_zone
 
 
-async def views(db: Connection, service: Service, request_spec: RequestSpec) -> list[HostView]:
+async def load_host_views(
+    db: Connection, service: Service, request_spec: RequestSpec
+) -> list[HostView]:
     """Return the scheduler's view of all hosts for one request.
 
     Every server creation waits for this, so it reads one row per host. Traits and the hypervisor
@@ -248,7 +250,9 @@ async def views(db: Connection, service: Service, request_spec: RequestSpec) -> 
 
 def _zone_in(aggregate_metadata: Sequence[Mapping[str, str]]) -> str:
     """Return the availability zone set in the metadata of a host's aggregates."""
-    return next((str(entry[ZONE_KEY]) for entry in aggregate_metadata if entry.get(ZONE_KEY)), ZONE)
+    return next(
+        (str(entry[ZONE_KEY]) for entry in aggregate_metadata if entry.get(ZONE_KEY)), DEFAULT_ZONE
+    )
 
 
 def _host_view_query() -> sa.Select[Any]:

@@ -43,4 +43,6 @@ async def set_status(db: Connection, service: Service, migration_id: str, status
 async def get_unconfirmed(db: Connection, server_id: str) -> Row | None:
     """Return a server's migration that awaits confirmation or revert, if any."""
     conditions = (TABLE.c.server_id == server_id, TABLE.c.status == "finished")
-    return await rows.fetch_one(db, sa.select(TABLE).where(*conditions).order_by(TABLE.c.number.desc()))
+    return await rows.fetch_one(
+        db, sa.select(TABLE).where(*conditions).order_by(TABLE.c.number.desc())
+    )

@@ -27,7 +27,7 @@ DEFAULTS = {
     "server_groups": 10,
     "server_group_members": 10,
 }
-OLD = dict.fromkeys(
+LEGACY_DEFAULTS = dict.fromkeys(
     ("fixed_ips", "floating_ips", "security_groups", "security_group_rules", "networks"), -1
 )
 COUNTED = ("instances", "cores", "ram")
@@ -39,7 +39,7 @@ async def defaults(db: Connection, name: str = DEFAULT_CLASS) -> dict[str, int]:
     """Return the limits of a quota class, which apply to projects without their own."""
     class_rows = await rows.filter_in(db, CLASSES, "name", [name])
     overrides = {row["resource"]: row["hard_limit"] for row in class_rows}
-    return {key: overrides.get(key, value) for key, value in (DEFAULTS | OLD).items()}
+    return {key: overrides.get(key, value) for key, value in (DEFAULTS | LEGACY_DEFAULTS).items()}
 
 
 async def get_limits(db: Connection, project_id: str, user_id: str = "") -> dict[str, int]:
@@ -119,7 +119,7 @@ async def check(db: Connection, project_id: str, user_id: str, requested: dict[s
             )
 
 
-async def check_items(db: Connection, project_id: str, name: str, count: int) -> None:
+async def check_per_server_limit(db: Connection, project_id: str, name: str, count: int) -> None:
     """Raise Fault 403 if `count` exceeds the per-server quota `name`."""
     limit = (await get_limits(db, project_id))[name]
     if 0 <= limit < count:

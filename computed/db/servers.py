@@ -19,7 +19,7 @@ from core.api.context import RequestContext
 from core.api.fault import conflict
 from core.jobs.queue import Job, JobQueue, Requester
 from core.sql import rows
-from core.sql.database import Connection, after_commit, changed, happened
+from core.sql.database import Connection, after_commit, changed, record_event
 from core.sql.rows import Row
 
 TABLE = tables.server
@@ -33,7 +33,7 @@ MOVES = ("resize", "revert", "evacuate", "shelve", "unshelve", "rebuild", "reima
 JOBS = JobQueue(job_tables.job, [f"server.{move}" for move in (*MOVES, "unrescue")])
 EVENTS_MAX = 50
 # Columns that affect usage accounting.
-ACCOUNTED = frozenset({"deleted_us", "flavor", "launched_us", "vm_state"})
+USAGE_COLUMNS = frozenset({"deleted_us", "flavor", "launched_us", "vm_state"})
 
 
 async def get(db: Connection, server_id: str) -> Row:
@@ -77,9 +77,9 @@ def notify_host(db: Connection, service: Service, host: str | None) -> None:
     after_commit(db, f"host {host}", partial(service.desired_state_changed.wake, host))
 
 
-async def change(db: Connection, service: Service, server_id: str, **columns: Any) -> None:
+async def update(db: Connection, service: Service, server_id: str, **columns: Any) -> None:
     """Update a server's columns and `updated_us`, and notify the host that it is then on."""
-    if not ACCOUNTED.isdisjoint(columns):
+    if not USAGE_COLUMNS.isdisjoint(columns):
         changed(db, "server", server_id)
     changes = {**columns, "updated_us": service.now_us()}
     statement = sa.update(TABLE).where(TABLE.c.id == server_id).values(changes)
@@ -105,7 +105,7 @@ def power_request_columns(row: Row, power: str, command: str = "", argument: str
     return {**columns, "commands": pending, "command_number": number}
 
 
-def check(row: Row, action: str) -> None:
+def check_state(row: Row, action: str) -> None:
     """Raise Fault 409 if the server's state does not allow the action."""
     fault = action_conflict(action, row["vm_state"], row["task_state"], row["id"])
     if fault is not None:
@@ -128,7 +128,7 @@ def is_built(row: Row) -> bool:
     return bool(row["launched_us"] or row["present"])
 
 
-def check_placed(row: Row) -> None:
+def check_on_host(row: Row) -> None:
     """Raise Fault 409 if the server has no host or was never built."""
     if not (row["host"] and is_built(row)):
         raise conflict(f"Instance {row['id']} is not ready")
@@ -190,7 +190,7 @@ async def record_action_finish(
         return
     if not all(event["finish_us"] for event in row["events"]):
         event_name = f"{row['action']} failed" if error else row["action"]
-        happened(db, "server", event_name, {"id": row["server_id"]})
+        record_event(db, "server", event_name, {"id": row["server_id"]})
     now_us = service.now_us()
     events = [
         event
@@ -254,12 +254,12 @@ class ActionStart(NamedTuple):
     """An action to start: its recorded name, job kind, task state and deadline."""
 
     action: str
-    work: str
-    task: str | None
+    job_kind: str
+    task_state: str | None
     deadline_s: int = 300
 
 
-async def begin(
+async def start_action(
     db: Connection,
     service: Service,
     call: RequestContext,
@@ -277,10 +277,14 @@ async def begin(
     """
     event = f"compute_{action.action.replace('-', '_')}"
     action_id = await record_action_start(db, service, call, row["id"], action.action, event=event)
-    await change(db, service, row["id"], task_state=action.task, **(columns or {}))
-    parameters |= {"action_id": action_id, "task": action.task, "was": row["vm_state"]}
-    deadline_s = action.deadline_s + max(0, image_properties.stop_s(row) - image_properties.STOP_S)
-    await add_job(db, service, call, action.work, row["id"], deadline_s=deadline_s, **parameters)
+    await update(db, service, row["id"], task_state=action.task_state, **(columns or {}))
+    parameters |= {"action_id": action_id, "task": action.task_state, "was": row["vm_state"]}
+    deadline_s = action.deadline_s + max(
+        0, image_properties.shutdown_timeout_s(row) - image_properties.SHUTDOWN_TIMEOUT_S
+    )
+    await add_job(
+        db, service, call, action.job_kind, row["id"], deadline_s=deadline_s, **parameters
+    )
 
 
 async def list_on_host(db: Connection, host: str) -> list[Row]:

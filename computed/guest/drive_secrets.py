@@ -29,7 +29,7 @@ async def store(db: Connection, service: Service, server: Row, **passwords: str)
     for name, value in {**passwords, "seed": service.env.random_bytes(32).hex()}.items():
         ciphertext = service.vault.encrypt(_vault_name(server, name), value)
         stored[name] = base64.b64encode(ciphertext).decode()
-    await servers.change(db, service, server["id"], drive_secrets=stored)
+    await servers.update(db, service, server["id"], drive_secrets=stored)
 
 
 def decrypt(service: Service, server: Row) -> dict[str, str]:

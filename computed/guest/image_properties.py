@@ -15,11 +15,11 @@ from typing import Any
 
 from core.sql.rows import Row
 
-YES = frozenset({"yes", "y", "true", "t", "1", "on"})
-STOP_S = 60
+TRUE_VALUES = frozenset({"yes", "y", "true", "t", "1", "on"})
+SHUTDOWN_TIMEOUT_S = 60
 DEFAULT_BUS = "virtio"  # Default for disks and interfaces.
 CDROM_BUSES = ("ide", "sata", "scsi", "usb")
-NO = ("false", "no", "0", "off")
+FALSE_VALUES = ("false", "no", "0", "off")
 X86 = ("x86_64", "amd64", "i686", "i386")
 HARDWARE: Mapping[
     str, tuple[str, ...]
@@ -30,23 +30,23 @@ HARDWARE: Mapping[
     "hw_disk_bus": (DEFAULT_BUS, "scsi", "sata", "ide", "usb"),
     "hw_firmware_type": ("bios", "uefi"),
     # Reject the server rather than silently omit the requested protection.
-    "hw_mem_encryption": NO,
+    "hw_mem_encryption": FALSE_VALUES,
     "hw_scsi_model": ("virtio-scsi",),
     "hw_tpm_version": ("",),
     "hw_vif_model": (DEFAULT_BUS, "e1000", "e1000e", "ne2k_pci", "pcnet", "rtl8139"),
     "os_secure_boot": ("disabled", "optional"),
 }
-MACHINES = re.compile(
+MACHINE_TYPE_PATTERN = re.compile(
     r"(?:pc-)?(q35|i440fx|pc)(?:-[0-9.]{1,8})?"
 )  # Any version is accepted, and the host's version is used.
 PC, Q35 = "pc", "q35"
 IDE_MAX = 4  # IDE disks on a `pc` machine; `q35` has none.
 
 
-def unknown_hardware(properties: Mapping[str, Any]) -> str:
+def unsupported_hardware(properties: Mapping[str, Any]) -> str:
     """Return the first unsupported property as `name=value`, or an empty string."""
     machine_type = properties.get("hw_machine_type")
-    if machine_type and not MACHINES.fullmatch(str(machine_type)):
+    if machine_type and not MACHINE_TYPE_PATTERN.fullmatch(str(machine_type)):
         return f"hw_machine_type={machine_type}"
     requested = (
         (name, properties.get(name) or supported[0], supported)
@@ -108,7 +108,7 @@ def has_uefi(properties: Mapping[str, Any]) -> bool:
 
 def machine(properties: Mapping[str, Any]) -> str:
     """Return the guest's chipset, `pc` or `q35`."""
-    match = MACHINES.fullmatch(str(properties.get("hw_machine_type") or PC))
+    match = MACHINE_TYPE_PATTERN.fullmatch(str(properties.get("hw_machine_type") or PC))
     return Q35 if match and match[1] == Q35 else PC
 
 
@@ -121,22 +121,22 @@ def too_many_ide(properties: Mapping[str, Any], buses: Iterable[str]) -> bool:
 def has_agent(server: Row) -> bool:
     """Return True if the server's image declares a QEMU guest agent."""
     value = str(server["image"].get("properties", {}).get("hw_qemu_guest_agent", ""))
-    return value.lower() in YES
+    return value.lower() in TRUE_VALUES
 
 
 def requires_quiesce(server: Row) -> bool:
     """Return True if the image property `os_require_quiesce` is set."""
     value = server["image"].get("properties", {}).get("os_require_quiesce", "")
-    return str(value).lower() in YES
+    return str(value).lower() in TRUE_VALUES
 
 
-def stop_s(server: Row) -> int:
+def shutdown_timeout_s(server: Row) -> int:
     """Return the number of seconds that a guest may take to shut down."""
     value = str(server["image"].get("properties", {}).get("os_shutdown_timeout", ""))
-    return int(value) if value.isdecimal() and len(value) < 5 else STOP_S
+    return int(value) if value.isdecimal() and len(value) < 5 else SHUTDOWN_TIMEOUT_S
 
 
-def administrator(server: Row) -> str:
+def admin_user(server: Row) -> str:
     """Return the name of the guest account whose password `changePassword` sets."""
     properties = server["image"].get("properties", {})
     default = "Administrator" if properties.get("os_type") == "windows" else "root"

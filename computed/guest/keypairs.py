@@ -23,13 +23,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from core.api.fault import bad_request
 
 RSA_BITS = 2048
-YEARS_10 = timedelta(days=3650)
+CERTIFICATE_LIFETIME = timedelta(days=3650)
 # Microsoft's user principal name (UPN).
 PRINCIPAL_NAME = x509.ObjectIdentifier("1.3.6.1.4.1.311.20.2.3")
 UTF8_STRING = 0x0C
 
 
-class Pair(NamedTuple):
+class KeyPair(NamedTuple):
     """A generated key pair, encoded as text."""
 
     public: str
@@ -64,7 +64,7 @@ def fingerprint_of_certificate(public: str) -> str:
     return certificate.fingerprint(hashes.SHA1()).hex(":")  # noqa: S303 (the API's)
 
 
-def generate_certificate(user_id: str, now: datetime) -> Pair:
+def generate_certificate(user_id: str, now: datetime) -> KeyPair:
     """Generate a self-signed certificate and its private key.
 
     The key is returned as Base64-encoded PKCS #12 without a password.
@@ -84,7 +84,7 @@ def generate_certificate(user_id: str, now: datetime) -> Pair:
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now)
-        .not_valid_after(now + YEARS_10)
+        .not_valid_after(now + CERTIFICATE_LIFETIME)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
         .add_extension(x509.SubjectAlternativeName([other]), critical=False)
         .sign(key, hashes.SHA256())
@@ -93,10 +93,10 @@ def generate_certificate(user_id: str, now: datetime) -> Pair:
         None, key, certificate, None, serialization.NoEncryption()
     )
     public = certificate.public_bytes(serialization.Encoding.PEM).decode()
-    return Pair(public, base64.b64encode(pkcs12_data).decode())
+    return KeyPair(public, base64.b64encode(pkcs12_data).decode())
 
 
-def generate(comment: str = "Generated-by-Nova") -> Pair:
+def generate(comment: str = "Generated-by-Nova") -> KeyPair:
     """Generate an RSA key pair, which takes a few tenths of a second.
 
     The private key is not stored.
@@ -110,4 +110,4 @@ def generate(comment: str = "Generated-by-Nova") -> Pair:
         serialization.PrivateFormat.TraditionalOpenSSL,
         serialization.NoEncryption(),
     )
-    return Pair(f"{public.decode()} {comment}\n", private.decode())
+    return KeyPair(f"{public.decode()} {comment}\n", private.decode())

@@ -88,7 +88,7 @@ def user_data_of(server: Row) -> bytes | None:
     return base64.b64decode(encoded) if encoded else None
 
 
-def _in_version(entries: Mapping[str, Any], version: str, since: Mapping[str, str]) -> Row:
+def _filter_by_version(entries: Mapping[str, Any], version: str, since: Mapping[str, str]) -> Row:
     return {name: value for name, value in entries.items() if since.get(name, "") <= version}
 
 
@@ -103,8 +103,8 @@ def meta_data(inputs: MetadataInputs, version: str, seed: bytes) -> dict[str, An
         "launch_index": server["launch_index"],
         "project_id": server["project_id"],
         "devices": [
-            _in_version(device, version, OPENSTACK_SINCE)
-            for device in devices(inputs.disks, inputs.nics)
+            _filter_by_version(device, version, OPENSTACK_SINCE)
+            for device in tagged_devices(inputs.disks, inputs.nics)
         ],
         "dedicated_cpus": [],
         "random_seed": base64.b64encode(seed).decode(),
@@ -121,10 +121,10 @@ def meta_data(inputs: MetadataInputs, version: str, seed: bytes) -> dict[str, An
             {"path": path, "content_path": f"/content/{index:04}"}
             for index, path in enumerate(server["files"])
         ]
-    return _in_version(body, version, OPENSTACK_SINCE)
+    return _filter_by_version(body, version, OPENSTACK_SINCE)
 
 
-def devices(disks: list[Row], nics: list[Row]) -> list[dict[str, Any]]:
+def tagged_devices(disks: list[Row], nics: list[Row]) -> list[dict[str, Any]]:
     """Return the metadata entries of the disks and interfaces that have a tag."""
     disk_entries: list[dict[str, Any]] = [
         {
@@ -173,8 +173,12 @@ def network_data(inputs: MetadataInputs) -> dict[str, Any]:
             }
         )
         for address, subnet in inputs.addresses.get(row["port_id"], ()):
-            common = {"id": f"network{len(networks)}", "link": link, "network_id": row["network_id"]}
-            networks.append(common | addressing(address, subnet))
+            common = {
+                "id": f"network{len(networks)}",
+                "link": link,
+                "network_id": row["network_id"],
+            }
+            networks.append(common | address_config(address, subnet))
             services |= dict.fromkeys(subnet.nameservers)
     if not links:
         return {}
@@ -186,7 +190,7 @@ def nameservers(addresses: Iterable[str]) -> list[Row]:
     return [{"type": "dns", "address": address} for address in addresses]
 
 
-def addressing(address: str, subnet: Subnet) -> Row:
+def address_config(address: str, subnet: Subnet) -> Row:
     """Return how a guest configures an address, in Nova's `network_data.json` format."""
     kind, mode = f"ipv{subnet.ip_version}", subnet.ipv6_address_mode or subnet.ipv6_ra_mode
     if mode:
@@ -228,7 +232,7 @@ def openstack_files(
     }
     if (user_data := user_data_of(inputs.server)) is not None:
         files["user_data"] = user_data
-    return _in_version(files, version, OPENSTACK_SINCE)
+    return _filter_by_version(files, version, OPENSTACK_SINCE)
 
 
 def block_device_mapping(server: Row, disks: list[Row]) -> dict[str, str]:
@@ -271,7 +275,7 @@ def ec2_tree(inputs: MetadataInputs, version: str) -> dict[str, Any]:
     }
     if server["key_data"]:
         tree["public-keys"] = {"0": {"openssh-key": server["key_data"], "": server["key_name"]}}
-    return _in_version(tree, version, EC2_SINCE)
+    return _filter_by_version(tree, version, EC2_SINCE)
 
 
 def listing(tree: dict[str, Any]) -> str:
@@ -304,11 +308,11 @@ def render_path(path: str, inputs: MetadataInputs, seed: bytes) -> bytes | None:
     """Return the metadata service's response to a path, or None for 404."""
     segments = [segment for segment in path.split("/") if segment]
     if segments[:1] == ["openstack"]:
-        return _openstack(segments[1:], inputs, seed)
-    return _ec2(segments[1:] if segments[:1] == ["ec2"] else segments, inputs)
+        return _render_openstack(segments[1:], inputs, seed)
+    return _render_ec2(segments[1:] if segments[:1] == ["ec2"] else segments, inputs)
 
 
-def _ec2(segments: list[str], inputs: MetadataInputs) -> bytes | None:
+def _render_ec2(segments: list[str], inputs: MetadataInputs) -> bytes | None:
     server = inputs.server
     if not segments:
         return "\n".join(EC2_VERSIONS).encode()
@@ -323,7 +327,7 @@ def _ec2(segments: list[str], inputs: MetadataInputs) -> bytes | None:
     return None
 
 
-def _openstack(segments: list[str], inputs: MetadataInputs, seed: bytes) -> bytes | None:
+def _render_openstack(segments: list[str], inputs: MetadataInputs, seed: bytes) -> bytes | None:
     server = inputs.server
     if not segments:
         return "\n".join(OPENSTACK_VERSIONS).encode()
@@ -336,7 +340,9 @@ def _openstack(segments: list[str], inputs: MetadataInputs, seed: bytes) -> byte
         return None
     files = openstack_files(inputs, version, seed)
     if len(segments) == 1:  # `password` has routes of its own, because guests also write it.
-        return "\n".join(_in_version(files | {"password": b""}, version, OPENSTACK_SINCE)).encode()
+        return "\n".join(
+            _filter_by_version(files | {"password": b""}, version, OPENSTACK_SINCE)
+        ).encode()
     return files.get(segments[1]) if len(segments) == 2 else None
 
 

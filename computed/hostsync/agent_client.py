@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 from urllib.parse import quote
 
-from computed.agent.console_relay import WAIT_S
+from computed.agent.console_relay import READ_WAIT_S
 from computed.contract import FREEZE_TIMEOUT_S, THAW_TIMEOUT_S
 from computed.fault import error_message
 from core.api.client import Reply
@@ -21,12 +21,12 @@ from core.rpc.mtls import Trust
 from core.rpc.service_client import ServiceLink
 
 REQUEST_TIMEOUT_S = 10.0
-QUIESCE_S = (
+QUIESCE_TIMEOUT_S = (
     FREEZE_TIMEOUT_S + THAW_TIMEOUT_S + REQUEST_TIMEOUT_S
 )  # A freeze may have to wait for a thaw, or a thaw for a freeze.
 
 
-def check(reply: Reply, operation: str) -> Any:
+def decode_reply(reply: Reply, operation: str) -> Any:
     """Return the JSON body of a successful reply, or raise the error for its status."""
     if reply.status < 300:
         return reply.json()
@@ -54,9 +54,9 @@ class ConsoleConnection:
             NotFound: The console has closed.
             Unavailable: The agent is unreachable.
         """
-        reply = await self._link.call("GET", self.path, timeout_s=REQUEST_TIMEOUT_S + WAIT_S)
+        reply = await self._link.call("GET", self.path, timeout_s=REQUEST_TIMEOUT_S + READ_WAIT_S)
         if reply.status != 200:
-            check(reply, "console")
+            decode_reply(reply, "console")
         return reply.body
 
     async def write(self, data: bytes) -> None:
@@ -68,11 +68,11 @@ class ConsoleConnection:
         """
         reply = await self._link.call("POST", self.path, data, timeout_s=REQUEST_TIMEOUT_S)
         if reply.status != 204:
-            check(reply, "console")
+            decode_reply(reply, "console")
 
 
-class HostDaemons:
-    """Implementation of `computed.remote.Daemons` for an installation.
+class AgentClient:
+    """Implementation of `computed.remote.HostAgents` for an installation.
 
     A host that is not a cluster node is assumed to be on this machine.
     """
@@ -87,7 +87,7 @@ class HostDaemons:
 
     def _link(self, host: str) -> ServiceLink:
         """Open a link for a single request, since requests are rare and hosts change."""
-        member = None if self._trust is None else self._trust.roster().member(host)
+        member = None if self._trust is None else self._trust.membership().member(host)
         if member is None or host == self._node:
             socket_path = self._installation.host_socket(host)
             return ServiceLink(self._env, socket_path, self._key, host=host)
@@ -111,19 +111,19 @@ class HostDaemons:
         """Return the tail of a server's serial console output."""
         reply = await self._request(host, "GET", f"/log/{quote(server_id, safe='')}")
         if reply.status != 200:
-            check(reply, "console log")
+            decode_reply(reply, "console log")
         return reply.body
 
     async def diagnostics(self, host: str, server_id: str) -> dict[str, Any]:
         """Return a guest's diagnostic counters."""
         reply = await self._request(host, "GET", f"/diagnostics/{quote(server_id, safe='')}")
-        return dict(check(reply, "diagnostics"))
+        return dict(decode_reply(reply, "diagnostics"))
 
     async def screenshot(self, host: str, server_id: str) -> bytes:
         """Return a screenshot of a guest as a portable pixmap (PPM)."""
         reply = await self._request(host, "GET", f"/screenshot/{quote(server_id, safe='')}")
         if reply.status != 200:
-            check(reply, "screenshot")
+            decode_reply(reply, "screenshot")
         return reply.body
 
     @contextlib.asynccontextmanager
@@ -141,7 +141,7 @@ class HostDaemons:
             reply = await link.call(
                 "POST", f"/{kind}/{quote(server_id, safe='')}", timeout_s=REQUEST_TIMEOUT_S
             )
-            connection = ConsoleConnection(link, str(check(reply, "console")["line"]))
+            connection = ConsoleConnection(link, str(decode_reply(reply, "console")["line"]))
             try:
                 yield connection
             finally:
@@ -155,15 +155,17 @@ class HostDaemons:
         """Set a user's password through the guest agent."""
         body = {"user": user, "password": password}
         path = f"/password/{quote(server_id, safe='')}"
-        check(await self._request(host, "POST", path, body), "the guest agent")
+        decode_reply(await self._request(host, "POST", path, body), "the guest agent")
 
     async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
         """Freeze the guest's file systems under a lease."""
         path = f"/freeze/{quote(server_id, safe='')}"
-        check(await self._request(host, "POST", path, lease_id.encode(), QUIESCE_S), "freeze")
+        decode_reply(
+            await self._request(host, "POST", path, lease_id.encode(), QUIESCE_TIMEOUT_S), "freeze"
+        )
 
     async def thaw(self, host: str, server_id: str, lease_id: str) -> bool:
         """Thaw the guest, and return True if it stayed frozen under this lease."""
         path = f"/thaw/{quote(server_id, safe='')}"
-        reply = await self._request(host, "POST", path, lease_id.encode(), QUIESCE_S)
-        return bool(check(reply, "thaw")["stayed_frozen"])
+        reply = await self._request(host, "POST", path, lease_id.encode(), QUIESCE_TIMEOUT_S)
+        return bool(decode_reply(reply, "thaw")["stayed_frozen"])

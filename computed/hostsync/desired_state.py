@@ -117,14 +117,16 @@ def _deduplicate(files: Mapping[str, bytes]) -> tuple[dict[str, str], dict[str, 
     return {path: base64.b64encode(data).decode() for data, path in originals.items()}, copies
 
 
-def lacks_root(inputs: MetadataInputs) -> bool:
+def lacks_root_disk(inputs: MetadataInputs) -> bool:
     """Return True if the server's boot disk is not connected yet.
 
     This happens when an action fails before it connects the disk.
     """
     roots = [disk for disk in inputs.disks if disk["boot_index"] == 0]
     return (
-        not inputs.server["rescue"] and bool(roots) and not any(root["connection"] for root in roots)
+        not inputs.server["rescue"]
+        and bool(roots)
+        and not any(root["connection"] for root in roots)
     )
 
 
@@ -134,7 +136,7 @@ def desired_server(inputs: MetadataInputs) -> DesiredServer:
     if not server["present"]:
         return DesiredServer(server["id"], None, ABSENT)
     # Keep the guest stopped, because it would not retry after finding no boot disk.
-    if lacks_root(inputs):
+    if lacks_root_disk(inputs):
         return DesiredServer(server["id"], domain_of(inputs), STOPPED, stop_s=0)
     commands = tuple(
         Command(command["id"], command["kind"], command.get("argument", ""))
@@ -146,7 +148,7 @@ def desired_server(inputs: MetadataInputs) -> DesiredServer:
         domain_of(inputs),
         server["power"],
         commands,
-        stop_s=0 if force_off else image_properties.stop_s(server),
+        stop_s=0 if force_off else image_properties.shutdown_timeout_s(server),
     )
 
 
@@ -166,8 +168,12 @@ async def load_for_host(db: Connection, service: Service, host: str) -> DesiredH
         for row in await servers.get_nics(db, *ids):
             nics.setdefault(row["server_id"], []).append(row)
     # Only config drives need subnets here; other guests query the metadata service.
-    config_drive_nics = [nic for row in server_rows if row["config_drive"] for nic in nics.get(row["id"], ())]
-    addresses = await devices.get_addresses(db, service, config_drive_nics) if config_drive_nics else {}
+    config_drive_nics = [
+        nic for row in server_rows if row["config_drive"] for nic in nics.get(row["id"], ())
+    ]
+    addresses = (
+        await devices.get_addresses(db, service, config_drive_nics) if config_drive_nics else {}
+    )
     sent = await sent_state.load_for_host(db, host)
     desired: list[DesiredServer] = []
     for row in server_rows:
@@ -184,11 +190,15 @@ async def load_for_host(db: Connection, service: Service, host: str) -> DesiredH
     return DesiredHostState(
         version,
         host,
-        tuple(without_completed_commands(server_state, completed) for server_state in server_states),
+        tuple(
+            without_completed_commands(server_state, completed) for server_state in server_states
+        ),
     )
 
 
-def without_completed_commands(desired: DesiredServer, completed: Mapping[str, int]) -> DesiredServer:
+def without_completed_commands(
+    desired: DesiredServer, completed: Mapping[str, int]
+) -> DesiredServer:
     """Return a server's desired state without its completed commands.
 
     A host that has lost its command log would otherwise repeat them.
@@ -196,14 +206,18 @@ def without_completed_commands(desired: DesiredServer, completed: Mapping[str, i
     pending = tuple(
         command for command in desired.commands if command.id > completed.get(desired.server_id, 0)
     )
-    return desired if pending == desired.commands else msgspec.structs.replace(desired, commands=pending)
+    return (
+        desired
+        if pending == desired.commands
+        else msgspec.structs.replace(desired, commands=pending)
+    )
 
 
 async def prepare_to_send(service: Service, host: str) -> DesiredHostState:
     """Return a host's desired state, first recording any new items as sent."""
     async with service.database.read() as db:
         desired = await load_for_host(db, service, host)
-        has_unsent = await sent_state.is_new(db, desired)
+        has_unsent = await sent_state.has_unsent_items(db, desired)
     if has_unsent:
         async with service.database.write() as db:
             await sent_state.record_sent(db, service, desired)

@@ -58,11 +58,13 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
         columns["observed_command"] = max(columns["observed_command"], row["observed_command"])
         if any(row[name] != value for name, value in columns.items()):
             await rows.update(db, servers.TABLE, row["id"], columns)
-            after_commit(db, f"server {row['id']}", partial(service.reported.wake, row["id"]))
+            after_commit(
+                db, f"server {row['id']}", partial(service.observed_state_changed.wake, row["id"])
+            )
             row.update(columns)
         shutdown_columns = guest_shutdown_columns(row)
         if shutdown_columns:
-            await servers.change(db, service, row["id"], **shutdown_columns)
+            await servers.update(db, service, row["id"], **shutdown_columns)
     await devices.record_attached(
         db, service, host, {name for server_state in report.servers for name in server_state.disks}
     )
@@ -75,7 +77,7 @@ async def _reconcile_sent_state(
 
     Unknown guests are left running.
     """
-    if _is_settled(host, report):
+    if _is_first_idle_report(host, report):
         desired = await desired_state.load_for_host(db, service, host["name"])
         if desired.version == report.version:
             await sent_state.purge_removed(db, desired, report)
@@ -89,17 +91,17 @@ async def _reconcile_sent_state(
         await rows.update(db, hosts.TABLE, host["id"], {"unknown_guests": unknown_guests})
 
 
-def _is_settled(host: Row, report: HostReport) -> bool:
+def _is_first_idle_report(host: Row, report: HostReport) -> bool:
     """Return True if this is the host's first idle report for its desired version."""
     return not report.busy and report.version != host["version"]
 
 
-async def is_due(db: Connection, service: Service, host: str, report: HostReport) -> bool:
+async def needs_write(db: Connection, service: Service, host: str, report: HostReport) -> bool:
     """Return True if a report has changes or the stored heartbeat needs refreshing."""
     row = await hosts.get_by_name(db, host)
     if row is None or service.now_us() - row["heartbeat_us"] > HEARTBEAT_EVERY_US:
         return True
-    if _is_settled(row, report):
+    if _is_first_idle_report(row, report):
         return True
     observed_by_id = {server_state.server_id: server_state for server_state in report.servers}
     for server_row in await servers.list_on_host(db, host):

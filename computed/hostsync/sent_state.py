@@ -32,13 +32,16 @@ def with_removals(desired: Sequence[DesiredServer], sent: SentState) -> tuple[De
     desired_ids = {server.server_id for server in desired}
     retained = [
         msgspec.structs.replace(server, gone=tuple(sorted(gone)))
-        if (gone := sent.get(server.server_id, set()) - server.devices)
+        if (gone := sent.get(server.server_id, set()) - server.device_ids)
         else server
         for server in desired
     ]
     return (
         *retained,
-        *(DesiredServer(server_id, None, ABSENT) for server_id in sorted(sent.keys() - desired_ids)),
+        *(
+            DesiredServer(server_id, None, ABSENT)
+            for server_id in sorted(sent.keys() - desired_ids)
+        ),
     )
 
 
@@ -47,11 +50,11 @@ def _unrecorded_servers(desired: DesiredHostState, sent: SentState) -> list[Desi
         server
         for server in desired.servers
         if server.domain
-        and (server.server_id not in sent or server.devices - sent[server.server_id])
+        and (server.server_id not in sent or server.device_ids - sent[server.server_id])
     ]
 
 
-async def is_new(db: Connection, desired: DesiredHostState) -> bool:
+async def has_unsent_items(db: Connection, desired: DesiredHostState) -> bool:
     """Return True if the desired state has a server or device not yet sent."""
     return bool(_unrecorded_servers(desired, await load_for_host(db, desired.host)))
 
@@ -60,7 +63,7 @@ async def record_sent(db: Connection, service: Service, desired: DesiredHostStat
     """Record new servers and devices as sent. Call this before sending them to the host."""
     sent = await load_for_host(db, desired.host)
     for server in _unrecorded_servers(desired, sent):
-        devices = sorted(server.devices | sent.get(server.server_id, set()))
+        devices = sorted(server.device_ids | sent.get(server.server_id, set()))
         key = {"host": desired.host, "server_id": server.server_id}
         if server.server_id in sent:
             conditions = (TABLE.c.host == desired.host, TABLE.c.server_id == server.server_id)
@@ -91,7 +94,8 @@ async def purge_removed(db: Connection, desired: DesiredHostState, report: HostR
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
             continue
         remaining = devices & (
-            present_devices.get(server_id, set()) | (desired_server.devices if desired_server else set())
+            present_devices.get(server_id, set())
+            | (desired_server.device_ids if desired_server else set())
         )
         if remaining != devices:
             await rows.update(db, TABLE, row["id"], {"devices": sorted(remaining)})

@@ -24,31 +24,31 @@ async def build(service: Service, job_row: Row) -> Finish:
     row = await job.server()
     assert row["host"], "a server is placed before it is built"
     if not row["present"]:
-        await claim_late(job)
+        await claim_deferred_devices(job)
 
         async def start(db: Connection) -> None:
             power_columns = servers.power_request_columns(
                 await servers.get(db, row["id"]), RUNNING, "start"
             )
-            await servers.change(
+            await servers.update(
                 db, service, row["id"], present=True, task_state="spawning", **power_columns
             )
 
         await devices.connect_disks(job, row["host"], start)
         row = await job.server()
     number = row["command_number"]
-    await job.until(lambda server_row: is_on(server_row, number))
+    await job.wait_until(lambda server_row: is_on(server_row, number))
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
         columns: Row = {"launched_us": now_us, "terminated_us": None, "progress": 100}
         if await finish_action(job, db, states.ACTIVE, **columns):
-            await devices.complete(db, service, job.server_id)
+            await devices.complete_attachments(db, service, job.server_id)
 
     return finish
 
 
-async def claim_late(job: ServerJob) -> None:
+async def claim_deferred_devices(job: ServerJob) -> None:
     """Claim the volumes and ports of a server from a multi-create request.
 
     Each server uses its own transaction, to keep transactions short.
@@ -56,7 +56,7 @@ async def claim_late(job: ServerJob) -> None:
     host, nics, disks = (await job.server())["host"], await job.nics(), await job.disks()
     bound = all(nic["requested"].get("bound") == host for nic in nics)
     if not bound or any(disk["attachment_id"] is None for disk in disks):
-        async with job.writing() as db:
+        async with job.transaction() as db:
             await devices.claim(db, job.service, await servers.get(db, job.server_id))
 
 
@@ -85,7 +85,7 @@ async def clean_up_failed_build(service: Service, job_row: Row) -> Finish:
     job = ServerJob(service, job_row)
     row = await job.server()
     if not servers.is_built(row):
-        await job.until_gone()
+        await job.wait_until_absent()
         await devices.close_disks(job)
 
     async def finish(db: Connection) -> None:
@@ -93,7 +93,7 @@ async def clean_up_failed_build(service: Service, job_row: Row) -> Finish:
         if current is not None and not servers.is_built(current):
             await devices.release_all(db, service, current, at_end=False)
             await claims.release(db, service, job.server_id)
-            await servers.change(db, service, job.server_id, host=None)
+            await servers.update(db, service, job.server_id, host=None)
 
     return finish
 
@@ -101,7 +101,7 @@ async def clean_up_failed_build(service: Service, job_row: Row) -> Finish:
 async def delete(service: Service, job_row: Row) -> Finish:
     """Remove a server from its host and release all its resources."""
     job = ServerJob(service, job_row)
-    row = await job.until_gone()
+    row = await job.wait_until_absent()
     await devices.close_disks(job)
 
     async def finish(db: Connection) -> None:
@@ -121,7 +121,7 @@ async def finish_delete(db: Connection, service: Service, row: Row, action_id: s
     for migration in await rows.filter_by(db, tables.migration, server_id=row["id"]):
         await claims.release(db, service, migration["id"])
     await servers.record_action_finish(db, service, action_id, host=row["host"])
-    await servers.change(
+    await servers.update(
         db,
         service,
         row["id"],
@@ -145,7 +145,7 @@ async def on_delete_failure(service: Service, db: Connection, job_row: Row, reas
     await servers.record_action_finish(
         db, service, job.parameters.get("action_id", ""), host=None, error=reason
     )
-    await servers.change(
+    await servers.update(
         db,
         service,
         job.server_id,

@@ -40,7 +40,7 @@ LOST = "lost"  # Marks a connection whose node has died and that will be replace
 TransactionCallback = Callable[[Connection], Awaitable[None]]
 
 
-def owner_of(service: Service, server: Row, disk: Row) -> RequestContext:
+def owner_context(service: Service, server: Row, disk: Row) -> RequestContext:
     """Return the context that owns a disk's volume.
 
     Local disks belong to the service, and all others to the server's user.
@@ -84,7 +84,7 @@ async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -
     """
     if disk["attachment_id"] is not None or disk["source"] == "replaced":
         return disk
-    context, changes = owner_of(service, server, disk), Row(connection=None, plugged=False)
+    context, changes = owner_context(service, server, disk), Row(connection=None, plugged=False)
     if disk["volume_id"] is None:
         volume = await service.volumes.create(db, context, volume_request_of(disk))
         changes |= {"volume_id": volume.id, "size_gb": volume.size_gb}
@@ -104,7 +104,7 @@ async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -
 async def ensure_volume(job: ServerJob, disk: Row) -> Row:
     """Claim a disk if needed, wait for its volume's data and return the disk row."""
     if disk["attachment_id"] is None:
-        async with job.writing() as db:
+        async with job.transaction() as db:
             disk = await claim_disk(db, job.service, await servers.get(db, job.server_id), disk)
     return {**disk, "size_gb": (await wait_for_volume(job, disk["volume_id"])).size_gb}
 
@@ -131,7 +131,9 @@ async def wait_for_volume(job: ServerJob, volume_id: str) -> Volume:
     raise retry_error(f"volume {volume_id} is not ready yet")
 
 
-async def follow_volume(db: Connection, service: Service, server_id: str, job_params: Row) -> None:
+async def sync_with_root_volume(
+    db: Connection, service: Service, server_id: str, job_params: Row
+) -> None:
     """Stop waiting for a root volume reimage and match the server to the volume.
 
     The volume keeps its current contents. If those are the new image, the server takes on that
@@ -151,12 +153,12 @@ async def follow_volume(db: Connection, service: Service, server_id: str, job_pa
     image: Row = job_params.get("image") or (await servers.get(db, server_id))["image"]
     bus, changes = image_properties.disk_bus(image.get("properties", {})), Row(image=image)
     if root["bus"] != bus:  # The new guest may have drivers for a different bus.
-        device = create_request.free_device(
+        device = create_request.next_device_name(
             {disk["device"] for disk in disks if disk is not root}, bus
         )
         await rows.update(db, servers.DISKS, root["id"], {"bus": bus, "device": device})
         changes["root_device"] = device
-    await servers.change(db, service, server_id, **changes)
+    await servers.update(db, service, server_id, **changes)
 
 
 async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
@@ -180,18 +182,18 @@ async def resize_local_disks(job: ServerJob, flavor: Row) -> None:
             if not disk["source_id"]:
                 flavor_disks_by_name.clear()
         if disk["size_gb"] < size_gb:
-            async with job.writing() as db:
+            async with job.transaction() as db:
                 service_context = job.service.context()
                 await job.service.volumes.extend(db, service_context, disk["volume_id"], size_gb)
             if (await wait_for_volume(job, disk["volume_id"])).size_gb < size_gb:
                 raise Refused("NotExtended", f"volume {disk['volume_id']} could not be enlarged")
     used_devices = {disk["device"] for disk in disks}
     local_disks.assign_labels([*disks, *flavor_disks_by_name.values()], properties)
-    async with job.writing() as db:
+    async with job.transaction() as db:
         for disk in flavor_disks_by_name.values():
             disk |= {
                 "server_id": job.server_id,
-                "device": create_request.free_device(used_devices, bus),
+                "device": create_request.next_device_name(used_devices, bus),
             }
             disk["position"] = len(used_devices)
             used_devices.add(disk["device"])
@@ -209,13 +211,15 @@ async def _replace_small_swap(job: ServerJob, flavor: Row) -> None:
         larger |= {name: disk[name] for name in ("server_id", "device", "position")}
         if disk["attachment_id"]:
             await job.service.volumes.close_export(disk["attachment_id"])
-        async with job.writing() as db:
+        async with job.transaction() as db:
             server = await servers.get(db, job.server_id)
             await release_disk(db, job.service, server, disk, with_volume=True)
             await rows.insert(db, servers.DISKS, larger)
 
 
-async def connect_disks(job: ServerJob, host: str, callback: TransactionCallback | None = None) -> None:
+async def connect_disks(
+    job: ServerJob, host: str, callback: TransactionCallback | None = None
+) -> None:
     """Connect all of a server's disks to a host.
 
     The callback `callback` runs in the transaction that records the connections.
@@ -227,7 +231,7 @@ async def connect_disks(job: ServerJob, host: str, callback: TransactionCallback
             name = device_name(ready_disk)
             export = await job.service.volumes.open_export(ready_disk["attachment_id"], host, name)
             exports.append((ready_disk, export))
-    async with job.writing() as db:
+    async with job.transaction() as db:
         for disk, export in exports:
             await _store_connection(db, job, disk, host, export)
         if callback is not None:
@@ -267,13 +271,13 @@ async def connect_disk(
         export = await job.service.volumes.open_export(
             ready_disk["attachment_id"], host, device_name(ready_disk)
         )
-        async with job.writing() as db:
+        async with job.transaction() as db:
             await _store_connection(db, job, ready_disk, host, export)
             if callback is not None:
                 await callback(db)
 
 
-async def complete(db: Connection, service: Service, server_id: str) -> None:
+async def complete_attachments(db: Connection, service: Service, server_id: str) -> None:
     """Complete the attachments of all connected disks and mark the disks as plugged."""
     for disk in await servers.get_disks(db, server_id):
         if disk["attachment_id"] and disk["connection"] and not disk["plugged"]:
@@ -303,8 +307,8 @@ async def record_attached(
 
 async def complete_disks(job: ServerJob) -> None:
     """Run `complete` for the job's server in a separate transaction."""
-    async with job.writing() as db:
-        await complete(db, job.service, job.server_id)
+    async with job.transaction() as db:
+        await complete_attachments(db, job.service, job.server_id)
 
 
 async def disconnect_disk(job: ServerJob, disk: Row) -> Row:
@@ -315,7 +319,7 @@ async def disconnect_disk(job: ServerJob, disk: Row) -> Row:
     if disk["attachment_id"] is None:
         return disk
     await job.service.volumes.close_export(disk["attachment_id"])
-    async with job.writing() as db:
+    async with job.transaction() as db:
         new_attachment_id = await job.service.volumes.attachment_replace(db, disk["attachment_id"])
         columns = {"attachment_id": new_attachment_id, "connection": None, "plugged": False}
         await rows.update(db, servers.DISKS, disk["id"], columns)
@@ -333,7 +337,7 @@ async def reserve_disk(job: ServerJob, disk: Row) -> None:
     export = await job.service.volumes.open_export(
         ready_disk["attachment_id"], SHELVED, device_name(ready_disk)
     )
-    async with job.writing() as db:
+    async with job.transaction() as db:
         await _store_connection(db, job, ready_disk, NO_HOST, export)
         await job.service.volumes.attachment_complete(db, ready_disk["attachment_id"])
         await rows.update(db, servers.DISKS, disk["id"], {"plugged": True})
@@ -346,7 +350,7 @@ async def drop_disk(job: ServerJob, disk: Row, *, with_volume: bool) -> None:
     """
     if disk["attachment_id"]:
         await job.service.volumes.close_export(disk["attachment_id"])
-    async with job.writing() as db:
+    async with job.transaction() as db:
         server = await servers.get(db, job.server_id)
         await release_disk(db, job.service, server, disk, with_volume=with_volume)
 
@@ -370,8 +374,12 @@ async def release_disk(
     was_attached = disk["attachment_id"] is not None
     if was_attached:
         await service.volumes.attachment_delete(db, disk["attachment_id"])
-    if with_volume and disk["volume_id"] is not None and (was_attached or was_created_for_server(disk)):
-        await service.volumes.delete(db, owner_of(service, server, disk), disk["volume_id"])
+    if (
+        with_volume
+        and disk["volume_id"] is not None
+        and (was_attached or was_created_for_server(disk))
+    ):
+        await service.volumes.delete(db, owner_context(service, server, disk), disk["volume_id"])
     await rows.delete(db, servers.DISKS, servers.DISKS.c.id == disk["id"])
 
 
@@ -488,7 +496,9 @@ async def release_nic(db: Connection, service: Service, server: Row, nic: Row) -
             and bound_to_host
             and nic["port_id"] not in server["observed"]["interfaces"]
         )
-        release = service.networks.delete_port if nic["owns_port"] else service.networks.release_port
+        release = (
+            service.networks.delete_port if nic["owns_port"] else service.networks.release_port
+        )
         await release(db, nic["port_id"], nic["server_id"], let_go=is_unplugged)
     await rows.delete(db, servers.NICS, servers.NICS.c.id == nic["id"])
 

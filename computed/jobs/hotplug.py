@@ -72,16 +72,18 @@ async def attach_disk(service: Service, job_row: Row) -> Finish:
     await devices.connect_disk(job, disk, row["host"])
     attachment_id = disk["attachment_id"]
     if row["present"]:
-        await job.until(lambda server_row: attachment_id in server_row["observed"]["disks"])
+        await job.wait_until(lambda server_row: attachment_id in server_row["observed"]["disks"])
 
     async def finish(db: Connection) -> None:
-        await devices.complete(db, service, job.server_id)
+        await devices.complete_attachments(db, service, job.server_id)
         await success_callback(job, row)(db)
 
     return finish
 
 
-async def on_attach_disk_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_attach_disk_failure(
+    service: Service, db: Connection, job_row: Row, reason: str
+) -> None:
     """Record the failure and add a job that releases the volume."""
     job = ServerJob(service, job_row)
     await servers.record_action_finish(
@@ -99,11 +101,11 @@ async def detach_disk(service: Service, job_row: Row) -> Finish:
     disk = await _find_device(job, "disk")
     if disk is not None:
         if disk["connection"] is not None:
-            await job.change_disk(disk["id"], connection=None)
+            await job.update_disk(disk["id"], connection=None)
         attachment_id = disk["attachment_id"]
         if row["host"] and row["present"]:
             # If the host is unresponsive, close the export without its confirmation.
-            await job.until(partial(lacks_disk, attachment_id), or_silent=True)
+            await job.wait_until(partial(lacks_disk, attachment_id), allow_unresponsive=True)
         await devices.drop_disk(job, disk, with_volume=False)
     return success_callback(job, row)
 
@@ -125,12 +127,14 @@ async def attach_nic(service: Service, job_row: Row) -> Finish:
         return _no_op
     if row["host"] and row["present"]:
         port_id = nic["port_id"]
-        await job.until(lambda server_row: port_id in server_row["observed"]["interfaces"])
-        await job.change_nic(nic["id"], plugged=True)
+        await job.wait_until(lambda server_row: port_id in server_row["observed"]["interfaces"])
+        await job.update_nic(nic["id"], plugged=True)
     return success_callback(job, row)
 
 
-async def on_attach_nic_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
+async def on_attach_nic_failure(
+    service: Service, db: Connection, job_row: Row, reason: str
+) -> None:
     """Record the failure and add a job that releases the port."""
     job = ServerJob(service, job_row)
     await servers.record_action_finish(
@@ -148,13 +152,13 @@ async def detach_nic(service: Service, job_row: Row) -> Finish:
     if nic is not None:
         port_id = nic["port_id"]
         # Clearing the MAC address removes the interface from the guest's definition.
-        await job.change_nic(nic["id"], mac="")
+        await job.update_nic(nic["id"], mac="")
         if row["host"] and row["present"] and port_id:
-            row = await job.until(
+            row = await job.wait_until(
                 lambda server_row: port_id not in server_row["observed"]["interfaces"],
-                or_silent=True,
+                allow_unresponsive=True,
             )
-        async with job.writing() as db:
+        async with job.transaction() as db:
             await devices.release_nic(db, service, row, nic)
     return success_callback(job, row)
 
@@ -166,7 +170,7 @@ async def grow_disk(service: Service, job_row: Row) -> Finish:
     number = job.parameters["number"]
     if row["host"] and row["present"] and row["power"] == "running":
         # A guest that is paused or suspended meanwhile is notified when it resumes.
-        await job.until(
+        await job.wait_until(
             lambda server_row: (
                 server_row["observed_command"] >= number or server_row["power"] != "running"
             )

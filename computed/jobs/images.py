@@ -21,7 +21,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-SNAPSHOT_NAME = "server-image-"
+SNAPSHOT_PREFIX = "server-image-"
 
 
 async def fill_image(job: ServerJob, image_id: str) -> None:
@@ -34,25 +34,25 @@ async def fill_image(job: ServerJob, image_id: str) -> None:
     root = next((disk for disk in await job.disks() if disk["boot_index"] == 0), None)
     if root is None or root["volume_id"] is None:
         raise Refused("NoDisk", "the server has no disk to create an image from")
-    owner = devices.owner_of(service, await job.server(), root)
+    owner = devices.owner_context(service, await job.server(), root)
 
     async def take() -> None:
         if "snapshot_id" not in job.parameters:
-            async with job.writing() as db:
+            async with job.transaction() as db:
                 snapshot = await service.volumes.snapshot_create(
-                    db, owner, root["volume_id"], SNAPSHOT_NAME + image_id
+                    db, owner, root["volume_id"], SNAPSHOT_PREFIX + image_id
                 )
                 await job.save_progress(db, snapshot_id=snapshot.id)
         await wait_for_snapshots(job, owner, [job.parameters["snapshot_id"]])
 
     if not job.parameters.get("filled"):
         await quiesce.take_snapshots(job, take, started="snapshot_id" in job.parameters)
-        async with job.writing() as db:
+        async with job.transaction() as db:
             snapshot = await service.volumes.snapshot(db, owner, job.parameters["snapshot_id"])
             await service.images.fill(db, image_id, snapshot.location)
             await job.save_progress(db, filled=True)
     await _wait_until_active(job, image_id)
-    async with job.writing() as db:
+    async with job.transaction() as db:
         await service.volumes.snapshot_delete(db, owner, job.parameters["snapshot_id"])
 
 
@@ -91,20 +91,24 @@ async def _wait_until_active(job: ServerJob, image_id: str) -> None:
 async def create(service: Service, job_row: Row) -> Finish:
     """Create an image of a server without stopping it."""
     job = ServerJob(service, job_row)
-    await job.change(task_state="image_pending_upload")
+    await job.update(task_state="image_pending_upload")
     await fill_image(job, job.parameters["image_id"])
     retention = job.parameters.get("backup")
 
     async def finish(db: Connection) -> None:
         if retention is not None:
-            await rotate(db, service, job.server_id, retention["backup_type"], retention["rotation"])
+            await rotate_backups(
+                db, service, job.server_id, retention["backup_type"], retention["rotation"]
+            )
         row = await rows.by_id(db, servers.TABLE, job.server_id)
         await finish_action(job, db, (row or {})["vm_state"])
 
     return finish
 
 
-async def rotate(db: Connection, service: Service, server_id: str, kind: str, keep: int) -> None:
+async def rotate_backups(
+    db: Connection, service: Service, server_id: str, kind: str, keep: int
+) -> None:
     """Delete all but the newest `keep` backups of one type for a server.
 
     Backups are tracked in a table, because image properties are user-writable. An image that an
@@ -169,11 +173,11 @@ async def start_volume_snapshots(
 async def create_volume_backed_image(service: Service, job_row: Row) -> Finish:
     """Wait for the snapshots of a volume-backed image, then activate the image."""
     job = ServerJob(service, job_row)
-    await job.change(task_state="image_pending_upload")
+    await job.update(task_state="image_pending_upload")
 
     async def take() -> None:
         if job.parameters.get("quiesce"):  # The request deferred the snapshots until the freeze.
-            async with job.writing() as db:
+            async with job.transaction() as db:
                 await service.volumes.snapshots_start(db, job.parameters["snapshot_ids"])
                 await job.save_progress(db, started=True)
         await wait_for_snapshots(job, service.context(), job.parameters["snapshot_ids"])
@@ -224,7 +228,9 @@ async def on_failure(service: Service, db: Connection, job_row: Row, reason: str
     await delete_unfinished_image(db, service, job.parameters)
 
 
-async def cancel_jobs(db: Connection, service: Service, server_id: str, kind_prefix: str = "") -> None:
+async def cancel_jobs(
+    db: Connection, service: Service, server_id: str, kind_prefix: str = ""
+) -> None:
     """Cancel a server's jobs, except deletion, so that their workers cannot write.
 
     Only jobs whose kind starts with `kind_prefix` are cancelled.
@@ -238,7 +244,7 @@ async def cancel_jobs(db: Connection, service: Service, server_id: str, kind_pre
         elif job_row["kind"] == "server.shelve" and job_row["parameters"].get("image_id"):
             await delete_unfinished_image(db, service, job_row["parameters"], done=True)
         elif job_row["kind"] == "server.reimage":
-            await devices.follow_volume(db, service, server_id, job_row["parameters"])
+            await devices.sync_with_root_volume(db, service, server_id, job_row["parameters"])
     conditions = table.c.kind.startswith(kind_prefix), table.c.kind != "server.delete"
     await rows.delete(db, table, table.c.subject_id == server_id, *conditions)
 

@@ -18,7 +18,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 MIGRATIONS = tables.migration
-ENDED = frozenset({"confirmed", "reverted", "done", "error"})
+FINAL_STATUSES = frozenset({"confirmed", "reverted", "done", "error"})
 
 
 async def define_on_host(job: ServerJob, host: str) -> None:
@@ -33,7 +33,7 @@ async def define_on_host(job: ServerJob, host: str) -> None:
 
     async def arrive(db: Connection) -> None:
         await devices.bind_nics(db, job.service, await servers.get(db, job.server_id))
-        await servers.change(db, job.service, job.server_id, present=True)
+        await servers.update(db, job.service, job.server_id, present=True)
 
     await devices.connect_disks(job, host, arrive)
 
@@ -54,14 +54,14 @@ async def resize(service: Service, job_row: Row) -> Finish:
     params = job.parameters
     row = await job.server()
     if row["flavor"] != params["flavor"] or row["host"] != params["host"]:
-        await job.change(task_state="resize_migrating")
+        await job.update(task_state="resize_migrating")
         await job.power_off()
         await devices.resize_local_disks(job, params["flavor"])
         if row["host"] != params["host"]:
-            await job.change(present=False)
-            await job.until_gone()
+            await job.update(present=False)
+            await job.wait_until_absent()
         await _apply_flavor(job, row, params["flavor"], params["host"], params["migration_id"])
-    await job.change(task_state="resize_finish")
+    await job.update(task_state="resize_finish")
     await bring_up_on_host(job, params["host"], power_on=params["was"] == states.ACTIVE)
 
     async def finish(db: Connection) -> None:
@@ -86,7 +86,7 @@ async def _apply_flavor(
             "observed_power": row["observed_power"] if host == row["host"] else "absent",
         }
         await _set_migration_status(db, job.service, migration_id, "post-migrating")
-        await servers.change(db, job.service, job.server_id, **columns)
+        await servers.update(db, job.service, job.server_id, **columns)
 
 
 async def _set_migration_status(
@@ -132,7 +132,7 @@ async def _fail_migration(
 async def fail_open_migrations(db: Connection, service: Service, row: Row) -> None:
     """Fail a server's open migrations, so that none can continue, confirm or revert."""
     for migration in await rows.filter_by(db, MIGRATIONS, server_id=row["id"]):
-        if migration["status"] not in ENDED:
+        if migration["status"] not in FINAL_STATUSES:
             await _fail_migration(
                 db, service, row, migration["id"], moved=migration["status"] != "pre-migrating"
             )
@@ -146,13 +146,13 @@ async def revert(service: Service, job_row: Row) -> Finish:
     if row["old_flavor"] is not None:
         await job.power_off()
         if row["host"] != params["host"]:
-            await job.change(present=False)
-            await job.until_gone()
+            await job.update(present=False)
+            await job.wait_until_absent()
         async with service.database.write() as db:
             owner = {"project_id": row["project_id"], "user_id": row["user_id"]}
             await claims.release(db, service, job.server_id)
             await claims.move(db, service, params["migration_id"], job.server_id, owner=owner)
-            await servers.change(
+            await servers.update(
                 db,
                 service,
                 job.server_id,
@@ -178,7 +178,7 @@ async def on_revert_failure(service: Service, db: Connection, job_row: Row, reas
     row = await rows.by_id(db, servers.TABLE, job_row["subject_id"])
     if row is not None and row["old_flavor"] is not None:  # The server has not moved back.
         await claims.release(db, service, job_row["parameters"]["migration_id"])
-        await servers.change(db, service, row["id"], old_flavor=None, old_host=None)
+        await servers.update(db, service, row["id"], old_flavor=None, old_host=None)
     await on_failure(service, db, job_row, reason)
 
 
@@ -220,13 +220,13 @@ async def shelve(service: Service, job_row: Row) -> Finish:
     if row["present"] or row["task_state"] != "shelving_offloading":
         await job.power_off()
         if job.parameters.get("image_id"):
-            await job.change(task_state="shelving_image_uploading")
+            await job.update(task_state="shelving_image_uploading")
             await fill_image(job, job.parameters["image_id"])
-        await job.change(task_state="shelving_offloading", present=False)
-    await job.until_gone()
+        await job.update(task_state="shelving_offloading", present=False)
+    await job.wait_until_absent()
     for disk in await job.disks():
         await devices.reserve_disk(job, disk)
-    async with job.writing() as db:
+    async with job.transaction() as db:
         hostless_server = {**await servers.get(db, job.server_id), "host": None}
         for nic in await servers.get_nics(db, job.server_id):
             if nic["port_id"]:
@@ -244,11 +244,11 @@ async def on_shelve_failure(service: Service, db: Connection, job_row: Row, reas
     row = await rows.by_id(db, servers.TABLE, job_row["subject_id"])
     if row is not None and job_row["parameters"].get("image_id"):
         await delete_unfinished_image(db, service, job_row["parameters"], done=True)
-        await servers.change(db, service, row["id"], hints=without_image(row))
+        await servers.update(db, service, row["id"], hints=hints_without_shelved_image(row))
     await on_failure(service, db, job_row, reason)
 
 
-def without_image(row: Row) -> Row:
+def hints_without_shelved_image(row: Row) -> Row:
     """Return a server's hints without the `shelved_image` entry."""
     return {name: value for name, value in row["hints"].items() if name != "shelved_image"}
 
@@ -262,7 +262,7 @@ async def unshelve(service: Service, job_row: Row) -> Finish:
     async def finish(db: Connection) -> None:
         if job.parameters.get("image_id"):
             await service.images.delete(db, job.parameters["image_id"])
-        columns: Row = {"hints": without_image(row), "power": RUNNING}
+        columns: Row = {"hints": hints_without_shelved_image(row), "power": RUNNING}
         await finish_action(job, db, states.ACTIVE, launched_us=service.now_us(), **columns)
 
     return finish
@@ -278,7 +278,7 @@ async def on_unshelve_failure(service: Service, db: Connection, job_row: Row, re
         "fault": fault_of(service, reason),
     }
     if await finish_action(job, db, states.OFFLOADED, error=reason, **columns):
-        await servers.change(db, service, job.server_id, task_state="shelving_offloading")
+        await servers.update(db, service, job.server_id, task_state="shelving_offloading")
         await servers.add_followup_job(db, service, job_row, "server.shelve")
 
 

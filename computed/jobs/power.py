@@ -24,7 +24,7 @@ from core.sql.rows import Row
 VM_STATE_BY_POWER = {RUNNING: states.ACTIVE, PAUSED: states.PAUSED, SUSPENDED: states.SUSPENDED}
 
 
-async def power(service: Service, job_row: Row) -> Finish:
+async def wait_for_power_state(service: Service, job_row: Row) -> Finish:
     """Wait until the host reports the requested power state."""
     job = ServerJob(service, job_row)
     goal, number = job.parameters["power"], job.parameters["number"]
@@ -39,7 +39,7 @@ async def power(service: Service, job_row: Row) -> Finish:
             return is_on(row, number)
         return bool(row["observed_power"] == goal)
 
-    await job.until(reached)
+    await job.wait_until(reached)
     vm_state = VM_STATE_BY_POWER.get(goal, states.STOPPED)
 
     async def finish(db: Connection) -> None:
@@ -71,7 +71,7 @@ async def has_all_devices(job: ServerJob, row: Row) -> bool:
     for disk in disks:
         if disk["attachment_id"] in lost:
             # Keep the disk in the desired state, or the host would start the guest without it.
-            await job.change_disk(disk["id"], connection={**disk["connection"], devices.LOST: True})
+            await job.update_disk(disk["id"], connection={**disk["connection"], devices.LOST: True})
     return bool(row["present"] and len(connected_ids) == len(disks) and not lost)
 
 
@@ -94,4 +94,4 @@ async def on_failure(service: Service, db: Connection, job_row: Row, reason: str
     )
 
 
-HANDLERS = {"server.power": JobHandler(power, on_failure)}
+HANDLERS = {"server.power": JobHandler(wait_for_power_state, on_failure)}

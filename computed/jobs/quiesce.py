@@ -52,32 +52,32 @@ async def take_snapshots(
     if not job.parameters.get("quiesce"):
         await create_snapshots()
         return
-    server, lease_id = await job.server(), job.work["id"]
+    server, lease_id = await job.server(), job.job_row["id"]
     if not started:
         try:
-            await job.service.daemons.freeze(server["host"], job.server_id, lease_id)
+            await job.service.agents.freeze(server["host"], job.server_id, lease_id)
         except RingstackError as error:
-            _not_quiesced(server, error.message)
+            _handle_quiesce_failure(server, error.message)
     try:
         await create_snapshots()
     finally:
         problem = await _thaw(job, server["host"], lease_id)
     if problem:
-        _not_quiesced(server, problem)
-    async with job.writing() as db:
+        _handle_quiesce_failure(server, problem)
+    async with job.transaction() as db:
         await job.save_progress(db, quiesce=False)
 
 
 async def _thaw(job: ServerJob, host: str, lease_id: str) -> str:
     """Thaw the guest. Return why the snapshots may be inconsistent, or an empty string."""
     try:
-        stayed_frozen = await job.service.daemons.thaw(host, job.server_id, lease_id)
+        stayed_frozen = await job.service.agents.thaw(host, job.server_id, lease_id)
     except RingstackError as error:
         return error.message
     return "" if stayed_frozen else "the file systems were not frozen for the whole snapshot"
 
 
-def _not_quiesced(server: Row, reason: str) -> None:
+def _handle_quiesce_failure(server: Row, reason: str) -> None:
     if image_properties.requires_quiesce(server):
         message = f"could not quiesce the guest, which os_require_quiesce demands: {reason}"
         raise Refused("NotQuiesced", message)

@@ -19,7 +19,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 # The server's `progress` after the volume is reimaged, so that a retry skips that step.
-IMAGED = 50
+REIMAGED_PROGRESS = 50
 
 
 async def rebuild(service: Service, job_row: Row) -> Finish:
@@ -27,13 +27,13 @@ async def rebuild(service: Service, job_row: Row) -> Finish:
     job = ServerJob(service, job_row)
     row = await job.server()
     await job.power_off()
-    if job.parameters["image_id"] and row["progress"] < IMAGED:
-        await job.change(task_state="rebuild_block_device_mapping")
+    if job.parameters["image_id"] and row["progress"] < REIMAGED_PROGRESS:
+        await job.update(task_state="rebuild_block_device_mapping")
         await _reimage_root_volume(job, job.parameters["image_id"])
-        async with job.writing() as db:
-            await devices.follow_volume(db, service, job.server_id, job.parameters)
-            spawning = {"task_state": "rebuild_spawning", "progress": IMAGED}
-            await servers.change(db, service, job.server_id, **spawning)
+        async with job.transaction() as db:
+            await devices.sync_with_root_volume(db, service, job.server_id, job.parameters)
+            spawning = {"task_state": "rebuild_spawning", "progress": REIMAGED_PROGRESS}
+            await servers.update(db, service, job.server_id, **spawning)
     await bring_up_on_host(job, row["host"], power_on=job.parameters["was"] != states.STOPPED)
     vm_state = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
 
@@ -44,7 +44,7 @@ async def rebuild(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def _root(job: ServerJob) -> Row:
+async def _root_disk(job: ServerJob) -> Row:
     return next(disk for disk in await job.disks() if disk["boot_index"] == 0)
 
 
@@ -54,12 +54,12 @@ async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
     Raises:
         Refused: The volume cannot be reimaged.
     """
-    disk = await _root(job)
+    disk = await _root_disk(job)
     if "contents_id" not in job.parameters:
-        await job.change_disk(disk["id"], connection=None)
-        await job.until(partial(lacks_disk, disk["attachment_id"]))
+        await job.update_disk(disk["id"], connection=None)
+        await job.wait_until(partial(lacks_disk, disk["attachment_id"]))
         await devices.disconnect_disk(job, disk)
-        async with job.writing() as db:
+        async with job.transaction() as db:
             row = await servers.get(db, job.server_id)
             for server_disk in await servers.get_disks(db, job.server_id):
                 await devices.claim_disk(db, job.service, row, server_disk)
@@ -76,7 +76,7 @@ async def _reimage_root_volume(job: ServerJob, image_id: str) -> None:
 
 async def on_failure(service: Service, db: Connection, job_row: Row, reason: str) -> None:
     """Put the server in ERROR and match its image to the volume's current contents."""
-    await devices.follow_volume(db, service, job_row["subject_id"], job_row["parameters"])
+    await devices.sync_with_root_volume(db, service, job_row["subject_id"], job_row["parameters"])
     await on_power_failure(service, db, job_row, reason)
 
 

@@ -27,7 +27,7 @@ async def rescue(service: Service, job_row: Row) -> Finish:
     await define_on_host(job, row["host"])
     if row["rescue"] is None:
         await job.power_off()
-        await job.change(rescue={"disk_id": disk_id})
+        await job.update(rescue={"disk_id": disk_id})
     await job.power_on()
     await devices.complete_disks(job)
 
@@ -55,7 +55,7 @@ async def unrescue(service: Service, job_row: Row) -> Finish:
     row = await job.server()
     if row["rescue"] is not None:
         await job.power_off()
-        await job.change(rescue=None)
+        await job.update(rescue=None)
     await job.power_on()
     for disk in await job.disks():
         if disk["source"] == "rescue":
@@ -85,11 +85,13 @@ async def rebuild(service: Service, job_row: Row) -> Finish:
     )
     if new_root is not None and new_root["boot_index"] != 0:
         ready_disk = await devices.ensure_volume(job, new_root)
-        await job.change(task_state="rebuild_spawning")
+        await job.update(task_state="rebuild_spawning")
         await job.power_off()
-        current_disk = await _row(job, disk_id)
+        current_disk = await _get_disk(job, disk_id)
         current_disk["size_gb"] = ready_disk["size_gb"]
-        await devices.connect_disk(job, current_disk, row["host"], partial(_swap, job.server_id, disk_id))
+        await devices.connect_disk(
+            job, current_disk, row["host"], partial(_swap_root_disk, job.server_id, disk_id)
+        )
     await bring_up_on_host(job, row["host"], power_on=job.parameters["was"] != states.STOPPED)
     for disk in await job.disks():
         if disk["source"] == "replaced":
@@ -103,11 +105,11 @@ async def rebuild(service: Service, job_row: Row) -> Finish:
     return finish
 
 
-async def _row(job: ServerJob, disk_id: str) -> Row:
+async def _get_disk(job: ServerJob, disk_id: str) -> Row:
     return next(disk for disk in await job.disks() if disk["id"] == disk_id)
 
 
-async def _swap(server_id: str, disk_id: str, db: Connection) -> None:
+async def _swap_root_disk(server_id: str, disk_id: str, db: Connection) -> None:
     """Make the new disk the boot disk and mark the old one as replaced.
 
     The host must never receive both, because they share a device name.
@@ -132,12 +134,12 @@ async def on_rebuild_failure(service: Service, db: Connection, job_row: Row, rea
         is_unused_new_root = disk["id"] == job.parameters["disk_id"] and disk["boot_index"] != 0
         # Restore the image attributes, which must match the disk that the guest boots from.
         if is_unused_new_root:
-            await servers.change(db, service, job.server_id, **job.parameters.get("before", {}))
+            await servers.update(db, service, job.server_id, **job.parameters.get("before", {}))
         if is_unused_new_root or disk["source"] == "replaced":
             await servers.add_followup_job(db, service, job_row, "disk.drop", disk_id=disk["id"])
 
 
-async def image_of_disk(db: Connection, row: Row) -> Row:
+async def image_columns_to_restore(db: Connection, row: Row) -> Row:
     """Return the image columns to restore if a rebuild has not yet swapped the disk."""
     table = servers.JOBS.table
     for job_row in await rows.filter_by(db, table, subject_id=row["id"], kind="server.rebuild"):
@@ -147,7 +149,7 @@ async def image_of_disk(db: Connection, row: Row) -> Row:
     return {}
 
 
-def is_left_over(disk: Row, row: Row) -> bool:
+def is_leftover_disk(disk: Row, row: Row) -> bool:
     """Return True for an unused disk left behind by a cancelled rebuild or rescue."""
     if disk["source"] == "rescue":
         return row["rescue"] is None
@@ -160,13 +162,15 @@ def lacks_disk(attachment_id: str | None, row: Row) -> bool:
     return attachment_id not in row["observed"]["disks"]
 
 
-async def drop(service: Service, job_row: Row) -> Finish:
+async def drop_disk(service: Service, job_row: Row) -> Finish:
     """Unplug and release one disk."""
     job = ServerJob(service, job_row)
     for disk in await job.disks():
         if disk["id"] == job.parameters["disk_id"]:
-            await job.change_disk(disk["id"], connection=None)
-            await job.until(partial(lacks_disk, disk["attachment_id"]), or_silent=True)
+            await job.update_disk(disk["id"], connection=None)
+            await job.wait_until(
+                partial(lacks_disk, disk["attachment_id"]), allow_unresponsive=True
+            )
             # Keep a volume that the user supplied, even if it was marked for deletion with the
             # server.
             await devices.drop_disk(job, disk, with_volume=devices.was_created_for_server(disk))
@@ -181,5 +185,5 @@ HANDLERS = {
     "server.rescue": JobHandler(rescue, on_rescue_failure),
     "server.unrescue": JobHandler(unrescue, on_power_failure),
     "server.rebuild": JobHandler(rebuild, on_rebuild_failure),
-    "disk.drop": JobHandler(drop),
+    "disk.drop": JobHandler(drop_disk),
 }

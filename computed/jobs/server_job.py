@@ -21,9 +21,9 @@ from core.sql.rows import Row
 JobHandler: TypeAlias = worker.JobHandler[Service]
 Finish = worker.Finish
 WAIT_S = 1.0
-SILENT_US = 30_000_000  # Stop waiting for a host that has not reported for this long.
+UNRESPONSIVE_AFTER_US = 30_000_000  # Stop waiting for a host that has not reported for this long.
 # Stop waiting after this long for a host to confirm that a guest is gone.
-LOST_US = 20_000_000
+DELETE_CONFIRM_TIMEOUT_US = 20_000_000
 # A poll normally takes 1 s. A gap this long means that this process was paused and could not
 # receive reports.
 PAUSE_GAP_US = 5_000_000
@@ -36,7 +36,7 @@ class ServerJob:
 
     def __init__(self, service: Service, job_row: Row) -> None:
         self.service = service
-        self.work = job_row
+        self.job_row = job_row
         self.server_id: str = job_row["subject_id"]
         self.parameters: Row = job_row["parameters"]
 
@@ -46,7 +46,7 @@ class ServerJob:
             return await self._get_undeleted_server(db)
 
     @contextlib.asynccontextmanager
-    async def writing(self) -> AsyncIterator[Connection]:
+    async def transaction(self) -> AsyncIterator[Connection]:
         """Open a write transaction for the server and notify its host afterwards.
 
         Raises:
@@ -61,14 +61,16 @@ class ServerJob:
         row = await rows.by_id(db, servers.TABLE, self.server_id)
         if row is None or row["deleted_us"]:
             raise Refused("Gone", "the server no longer exists")
-        if row["task_state"] == "deleting" and self.work["kind"] != "server.delete":
+        if row["task_state"] == "deleting" and self.job_row["kind"] != "server.delete":
             raise Refused("Going", "the server is being deleted")
         return row
 
     async def save_progress(self, db: Connection, **parameters: Any) -> None:
         """Store progress in the job's parameters so that later attempts can read it."""
         self.parameters = {**self.parameters, **parameters}
-        await rows.update(db, servers.JOBS.table, self.work["id"], {"parameters": self.parameters})
+        await rows.update(
+            db, servers.JOBS.table, self.job_row["id"], {"parameters": self.parameters}
+        )
 
     async def disks(self) -> list[Row]:
         """Return the server's disk rows."""
@@ -90,19 +92,19 @@ class ServerJob:
         async with self.service.database.read() as db:
             return await servers.get_nics(db, self.server_id)
 
-    async def change(self, **columns: Any) -> None:
+    async def update(self, **columns: Any) -> None:
         """Update the server row and notify its host."""
-        async with self.writing() as db:
-            await servers.change(db, self.service, self.server_id, **columns)
+        async with self.transaction() as db:
+            await servers.update(db, self.service, self.server_id, **columns)
 
-    async def change_disk(self, disk_id: str, **columns: Any) -> None:
+    async def update_disk(self, disk_id: str, **columns: Any) -> None:
         """Update one of the server's disk rows and notify its host."""
-        async with self.writing() as db:
+        async with self.transaction() as db:
             await rows.update(db, servers.DISKS, disk_id, columns)
 
-    async def change_nic(self, nic_id: str, **columns: Any) -> None:
+    async def update_nic(self, nic_id: str, **columns: Any) -> None:
         """Update one of the server's interface rows and notify its host."""
-        async with self.writing() as db:
+        async with self.transaction() as db:
             await rows.update(db, servers.NICS, nic_id, columns)
 
     async def request_power_state(self, power: str, command: str = "") -> Row:
@@ -110,39 +112,45 @@ class ServerJob:
 
         Commands that other jobs added meanwhile are preserved.
         """
-        async with self.writing() as db:
+        async with self.transaction() as db:
             row = await servers.get(db, self.server_id)
             columns = servers.power_request_columns(row, power, command)
-            await servers.change(db, self.service, self.server_id, **columns)
+            await servers.update(db, self.service, self.server_id, **columns)
         return {**row, **columns}
 
-    async def until_gone(self) -> Row:
-        """Wait until the host reports the guest absent, or until `LOST_US` has passed."""
-        return await self.until(is_gone, enough_us=LOST_US)
+    async def wait_until_absent(self) -> Row:
+        """Wait until the host reports the guest absent, or until `DELETE_CONFIRM_TIMEOUT_US` has passed."""
+        return await self.wait_until(is_absent, timeout_us=DELETE_CONFIRM_TIMEOUT_US)
 
-    async def until(
-        self, condition: Callable[[Row], bool], *, or_silent: bool = False, enough_us: int = 0
+    async def wait_until(
+        self,
+        condition: Callable[[Row], bool],
+        *,
+        allow_unresponsive: bool = False,
+        timeout_us: int = 0,
     ) -> Row:
         """Wait until the server row satisfies `condition`, and return the row.
 
-        The wait also ends at the worker's deadline, or after `enough_us` if that is set.
+        The wait also ends at the worker's deadline, or after `timeout_us` if that is set.
 
         Raises:
-            Refused: The host has stopped reporting, and `or_silent` is not set.
+            Refused: The host has stopped reporting, and `allow_unresponsive` is not set.
         """
-        feed = self.service.reported.of(self.server_id)
+        feed = self.service.observed_state_changed.of(self.server_id)
         waited_us, last_check_us = 0, self.service.now_us()
         while True:
             mark = feed.mark
             row = await self.server()
             now_us = self.service.now_us()
-            waited_us = waited_us + now_us - last_check_us if now_us - last_check_us < PAUSE_GAP_US else 0
+            waited_us = (
+                waited_us + now_us - last_check_us if now_us - last_check_us < PAUSE_GAP_US else 0
+            )
             last_check_us = now_us
-            if condition(row) or (enough_us and waited_us > enough_us):
+            if condition(row) or (timeout_us and waited_us > timeout_us):
                 return row
-            if waited_us > SILENT_US:
+            if waited_us > UNRESPONSIVE_AFTER_US:
                 overdue_message = await self._overdue_message(row)
-                if overdue_message and or_silent:
+                if overdue_message and allow_unresponsive:
                     return row
                 if overdue_message:
                     raise Refused("Silent", overdue_message)
@@ -154,28 +162,28 @@ class ServerJob:
             host = await hosts.get_by_name(db, row["host"] or "")
         heartbeat_age_us = hosts.heartbeat_age_us(self.service, host["heartbeat_us"] if host else 0)
         seconds = heartbeat_age_us // 1_000_000 if host else 0
-        is_overdue = heartbeat_age_us > SILENT_US
+        is_overdue = heartbeat_age_us > UNRESPONSIVE_AFTER_US
         return f"host {row['host']} has not reported for {seconds} s" if is_overdue else ""
 
     async def power_off(self) -> Row:
         """Power the guest off and wait until the host confirms it."""
         if (await self.server())["power"] != "stopped":
             await self.request_power_state("stopped")
-        return await self.until(is_off)
+        return await self.wait_until(is_off)
 
     async def power_on(self) -> Row:
         """Start the guest with its current definition and wait until it is running."""
         row = await self.request_power_state("running", "start")
         command_number = row["command_number"]
-        return await self.until(lambda server_row: is_on(server_row, command_number))
+        return await self.wait_until(lambda server_row: is_on(server_row, command_number))
 
     async def back_off(self, attempt: int) -> None:
         """Sleep with exponential backoff while polling another service."""
         delay_s = min(POLL_S_MAX, POLL_S * 2 ** min(attempt, 10))
-        await self.service.reported.of(self.server_id).wait(delay_s)
+        await self.service.observed_state_changed.of(self.server_id).wait(delay_s)
 
 
-def is_gone(row: Row) -> bool:
+def is_absent(row: Row) -> bool:
     """Return True if no host has the server's guest."""
     return row["host"] is None or row["observed_power"] == "absent"
 
@@ -206,7 +214,7 @@ async def finish_action(
     )
     if row["deleted_us"] or row["task_state"] == "deleting":
         return False
-    await servers.change(
+    await servers.update(
         db, job.service, job.server_id, vm_state=vm_state, task_state=None, **columns
     )
     return True

@@ -6,10 +6,10 @@ from typing import Any
 
 from computed.placement.claims_api import Allocations
 from computed.placement.fault import error_response
-from computed.placement.names import Names
+from computed.placement.names import ClassesAndTraits
 from computed.placement.providers import Providers
 from computed.service import Service
-from computed.version import PLACEMENT
+from computed.version import PLACEMENT_MICROVERSIONS
 from core.api.app import ApiConventions, App, Authenticate
 from core.api.call import ApiRequest
 from core.api.microversion import version_text
@@ -25,8 +25,8 @@ async def versions(call: ApiRequest) -> dict[str, Any]:
             {
                 "id": "v1.0",
                 "status": "CURRENT",
-                "min_version": version_text(PLACEMENT.lowest),
-                "max_version": version_text(PLACEMENT.highest),
+                "min_version": version_text(PLACEMENT_MICROVERSIONS.lowest),
+                "max_version": version_text(PLACEMENT_MICROVERSIONS.highest),
                 "links": [{"rel": "self", "href": call.base}],
             }
         ]
@@ -36,7 +36,7 @@ async def versions(call: ApiRequest) -> dict[str, Any]:
 def routes_of(service: Service) -> list[Route]:
     """Return all routes of the Placement API."""
     route_list = [Route("GET", "/", PUBLIC, versions)]
-    for resource in (Providers(service), Names(service), Allocations(service)):
+    for resource in (Providers(service), ClassesAndTraits(service), Allocations(service)):
         route_list += resource.routes()
     return route_list
 
@@ -50,5 +50,5 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(error_response, PLACEMENT),
+        dialect=ApiConventions(error_response, PLACEMENT_MICROVERSIONS),
     )

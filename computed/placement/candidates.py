@@ -28,7 +28,7 @@ class ProviderSummary(NamedTuple):
     aggregates: frozenset[str]
 
 
-class Group(NamedTuple):
+class RequestGroup(NamedTuple):
     """A request group: resources that are requested together, with constraints.
 
     `required` and `member_of` are sequences of sets, and at least one member of each set must
@@ -61,7 +61,7 @@ def can_allocate(provider: ProviderSummary, name: str, amount: int) -> bool:
     return min_unit <= amount <= inventory.max_unit and amount % step == 0
 
 
-def matches_group(provider: ProviderSummary, group: Group) -> bool:
+def matches_group(provider: ProviderSummary, group: RequestGroup) -> bool:
     """Return True if a provider meets a group's trait and aggregate constraints."""
     return (
         all(any_of & provider.traits for any_of in group.required)
@@ -72,7 +72,7 @@ def matches_group(provider: ProviderSummary, group: Group) -> bool:
 
 
 def unnumbered_group_mappings(
-    tree: Sequence[ProviderSummary], group: Group
+    tree: Sequence[ProviderSummary], group: RequestGroup
 ) -> Iterator[dict[str, str]]:
     """Yield each mapping of class to provider that satisfies the unnumbered group."""
     if group.in_tree and group.in_tree not in {provider.id for provider in tree}:
@@ -82,18 +82,24 @@ def unnumbered_group_mappings(
         return
     eligible = [provider for provider in tree if not group.not_member_of & provider.aggregates]
     eligible = [
-        provider for provider in eligible if all(any_of & provider.aggregates for any_of in group.member_of)
+        provider
+        for provider in eligible
+        if all(any_of & provider.aggregates for any_of in group.member_of)
     ]
     names = sorted(group.resources)
     choices = [
-        [provider.id for provider in eligible if can_allocate(provider, name, group.resources[name])]
+        [
+            provider.id
+            for provider in eligible
+            if can_allocate(provider, name, group.resources[name])
+        ]
         for name in names
     ]
     for combination in itertools.islice(itertools.product(*choices), COMBINATIONS_MAX):
         yield dict(zip(names, combination, strict=True))
 
 
-def providers_for_numbered_group(tree: Sequence[ProviderSummary], group: Group) -> list[str]:
+def providers_for_numbered_group(tree: Sequence[ProviderSummary], group: RequestGroup) -> list[str]:
     """Return the IDs of the providers in a tree that can satisfy a numbered group."""
     if group.in_tree and group.in_tree not in {provider.id for provider in tree}:
         return []
@@ -105,8 +111,8 @@ def providers_for_numbered_group(tree: Sequence[ProviderSummary], group: Group) 
     ]
 
 
-def candidates(
-    providers: Sequence[ProviderSummary], groups: Sequence[Group], *, isolate: bool = False
+def find_candidates(
+    providers: Sequence[ProviderSummary], groups: Sequence[RequestGroup], *, isolate: bool = False
 ) -> list[Candidate]:
     """Return all allocation candidates, ordered by provider tree."""
     trees: dict[str, list[ProviderSummary]] = {}
@@ -131,7 +137,7 @@ def candidates(
 def _candidate(
     tree: Sequence[ProviderSummary],
     root_id: str,
-    groups: Sequence[Group],
+    groups: Sequence[RequestGroup],
     choice: Sequence[dict[str, str] | str],
     *,
     isolate: bool,

@@ -9,9 +9,9 @@ import sqlalchemy as sa
 
 from computed.api.schemas import uuid
 from computed.db import claims
-from computed.placement.candidates import Candidate, Group, ProviderSummary, candidates
+from computed.placement.candidates import Candidate, ProviderSummary, RequestGroup, find_candidates
 from computed.placement.fault import concurrent_update
-from computed.placement.query import AMOUNT_MAX, groups_of, load_provider_summaries
+from computed.placement.query import AMOUNT_MAX, load_provider_summaries, parse_request_groups
 from computed.service import Service
 from computed.tables import provider as tables
 from core.api.call import ApiRequest
@@ -146,7 +146,7 @@ class Allocations:
             "project_id": fields.get("project_id", ""),
             "user_id": fields.get("user_id", ""),
         }
-        await claims.put(db, self._service, name, desired, owner=owner)
+        await claims.set_allocations(db, self._service, name, desired, owner=owner)
 
     async def put(self, call: ApiRequest) -> None:
         """Replace a consumer's allocations."""
@@ -177,7 +177,7 @@ class Allocations:
     async def candidates(self, call: ApiRequest) -> dict[str, Any]:
         """List the allocation candidates for a request."""
         call.allow()
-        groups = [group for group in groups_of(call) if group.resources]
+        groups = [group for group in parse_request_groups(call) if group.resources]
         if not groups:
             raise bad_request("'resources' is a required property")
         policy = call.query.get("group_policy")
@@ -186,11 +186,11 @@ class Allocations:
         limit = call.query.limit()
         async with self._database.read() as db:
             providers = await load_provider_summaries(db)
-        matches = candidates(providers, groups, isolate=policy == "isolate")
+        matches = find_candidates(providers, groups, isolate=policy == "isolate")
         matches = matches if limit is None else matches[: max(1, limit)]
         roots = {candidate.root_id for candidate in matches}
         summaries = {
-            provider.id: self._summary(call, provider, groups)
+            provider.id: self._render_summary(call, provider, groups)
             for provider in providers
             if provider.root_id in roots
         }
@@ -198,11 +198,11 @@ class Allocations:
             used = {name for candidate in matches for name in candidate.amounts}
             summaries = {name: summary for name, summary in summaries.items() if name in used}
         return {
-            "allocation_requests": [self._request(call, candidate) for candidate in matches],
+            "allocation_requests": [self._render_request(call, candidate) for candidate in matches],
             "provider_summaries": summaries,
         }
 
-    def _request(self, call: ApiRequest, candidate: Candidate) -> dict[str, Any]:
+    def _render_request(self, call: ApiRequest, candidate: Candidate) -> dict[str, Any]:
         if call.microversion < (1, 12):
             return {
                 "allocations": [
@@ -216,8 +216,8 @@ class Allocations:
             }
         }
 
-    def _summary(
-        self, call: ApiRequest, provider: ProviderSummary, groups: list[Group]
+    def _render_summary(
+        self, call: ApiRequest, provider: ProviderSummary, groups: list[RequestGroup]
     ) -> dict[str, Any]:
         requested_classes = {name for group in groups for name in group.resources}
         resources = {
@@ -232,7 +232,10 @@ class Allocations:
         if call.microversion >= (1, 17):
             body["traits"] = sorted(provider.traits)
         if call.microversion >= (1, 29):
-            body |= {"parent_provider_uuid": provider.parent_id, "root_provider_uuid": provider.root_id}
+            body |= {
+                "parent_provider_uuid": provider.parent_id,
+                "root_provider_uuid": provider.root_id,
+            }
         return body
 
     async def usages(self, call: ApiRequest) -> dict[str, Any]:

@@ -19,7 +19,7 @@ from core.sql import rows
 from core.sql.database import Connection
 
 
-class Names:
+class ClassesAndTraits:
     """Handlers for resource classes and traits."""
 
     def __init__(self, service: Service) -> None:
@@ -35,12 +35,12 @@ class Names:
         traits, trait_path, trait_rule = "/traits", "/traits/{name}", "placement:traits"
         create_schema = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
         return [
-            Route("GET", base_path, f"{rule}:list", self.classes, since=(1, 2)),
+            Route("GET", base_path, f"{rule}:list", self.list_classes, since=(1, 2)),
             Route("POST", base_path, f"{rule}:create", self.add_class, 201, create_schema, (1, 2)),
             Route("GET", item_path, f"{rule}:show", self.show_class, since=(1, 2)),
             Route("PUT", item_path, f"{rule}:update", self.ensure_class, 201, since=(1, 7)),
             Route("DELETE", item_path, f"{rule}:delete", self.delete_class, 204, since=(1, 2)),
-            Route("GET", traits, f"{trait_rule}:list", self.traits, since=(1, 6)),
+            Route("GET", traits, f"{trait_rule}:list", self.list_traits, since=(1, 6)),
             Route("GET", trait_path, f"{trait_rule}:show", self.check_trait, 204, since=(1, 6)),
             Route("PUT", trait_path, f"{trait_rule}:update", self.ensure_trait, 201, since=(1, 6)),
             Route(
@@ -48,20 +48,22 @@ class Names:
             ),
         ]
 
-    async def _all(self, db: Connection, table: sa.Table, standard: Sequence[str]) -> Sequence[str]:
+    async def _list_names(
+        self, db: Connection, table: sa.Table, standard: Sequence[str]
+    ) -> Sequence[str]:
         custom_rows = await rows.fetch_all(db, sa.select(table).order_by(table.c.name))
         return [*standard, *(row["name"] for row in custom_rows if row["name"] not in standard)]
 
-    def _class(self, name: str) -> dict[str, Any]:
+    def _render_class(self, name: str) -> dict[str, Any]:
         href = f"/placement/resource_classes/{name}"
         return {"name": name, "links": [{"rel": "self", "href": href}]}
 
-    async def classes(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_classes(self, call: ApiRequest) -> dict[str, Any]:
         """List all resource classes."""
         call.allow()
         async with self._database.read() as db:
-            class_names = await self._all(db, tables.resource_class, CLASSES)
-        return {"resource_classes": [self._class(name) for name in class_names]}
+            class_names = await self._list_names(db, tables.resource_class, CLASSES)
+        return {"resource_classes": [self._render_class(name) for name in class_names]}
 
     async def show_class(self, call: ApiRequest) -> dict[str, Any]:
         call.allow()
@@ -69,17 +71,17 @@ class Names:
         async with self._database.read() as db:
             if not await class_exists(db, name):
                 raise Fault(404, f"No such resource class {name[:80]}.")
-        return self._class(name)
+        return self._render_class(name)
 
     async def add_class(self, call: ApiRequest) -> ApiResponse:
         """Create a custom resource class."""
         call.allow()
         name = call.body["name"]
-        if not await self._ensure(tables.resource_class, name):
+        if not await self._create_if_missing(tables.resource_class, name):
             raise Fault(409, f"Conflicting resource class already exists: {name[:80]}")
         return ApiResponse(None, 201, (("Location", call.url("resource_classes", name)),))
 
-    async def _ensure(self, table: sa.Table, name: str) -> bool:
+    async def _create_if_missing(self, table: sa.Table, name: str) -> bool:
         """Insert a custom name if it is missing, and return True if it was inserted.
 
         Raises:
@@ -101,7 +103,7 @@ class Names:
         name = call.variables["name"]
         if name in CLASSES:
             raise bad_request("A standard class cannot be changed.")
-        created = await self._ensure(tables.resource_class, name)
+        created = await self._create_if_missing(tables.resource_class, name)
         return ApiResponse(
             None, 201 if created else 204, (("Location", call.url("resource_classes", name)),)
         )
@@ -119,13 +121,13 @@ class Names:
             if not await rows.delete(db, table, table.c.name == name):
                 raise Fault(404, f"No such resource class {name[:80]}.")
 
-    async def traits(self, call: ApiRequest) -> dict[str, Any]:
+    async def list_traits(self, call: ApiRequest) -> dict[str, Any]:
         """List traits, optionally filtered by `name` and `associated`."""
         call.allow()
         name_filter = call.query.get("name") or ""
         associated = call.query.get("associated")
         async with self._database.read() as db:
-            trait_names = await self._all(db, tables.trait, TRAITS)
+            trait_names = await self._list_names(db, tables.trait, TRAITS)
             table = tables.provider_trait
             used = {row["trait"] for row in await rows.fetch_all(db, sa.select(table))}
         trait_names = [*trait_names, *sorted(used - set(trait_names))]
@@ -146,14 +148,14 @@ class Names:
         call.allow()
         name = call.variables["name"]
         async with self._database.read() as db:
-            if name not in await self._all(db, tables.trait, TRAITS):
+            if name not in await self._list_names(db, tables.trait, TRAITS):
                 raise Fault(404, f"No such trait(s): {name[:80]}.")
 
     async def ensure_trait(self, call: ApiRequest) -> ApiResponse:
         """Create a custom trait unless it already exists."""
         call.allow()
         name = call.variables["name"]
-        created = await self._ensure(tables.trait, name)
+        created = await self._create_if_missing(tables.trait, name)
         return ApiResponse(None, 201 if created else 204, (("Location", call.url("traits", name)),))
 
     async def delete_trait(self, call: ApiRequest) -> None:

@@ -10,11 +10,15 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.api.schemas import name as name_shape
+from computed.api.schemas import name as validate_name
 from computed.api.schemas import uuid
 from computed.placement.candidates import can_allocate, matches_group
 from computed.placement.fault import DUPLICATE, IN_USE, CodedFault, concurrent_update
-from computed.placement.query import groups_of, json_of, load_provider_summary
+from computed.placement.query import (
+    decode_request_body,
+    load_provider_summary,
+    parse_request_groups,
+)
 from computed.placement.standard import CLASSES, TRAITS
 from computed.service import Service
 from computed.tables import provider as tables
@@ -75,7 +79,7 @@ SET_TRAITS = ObjectSchema(
     ["resource_provider_generation", "traits"],
     more=False,
 )
-FIELDS = ("total", "reserved", "min_unit", "max_unit", "step_size", "allocation_ratio")
+INVENTORY_FIELDS = ("total", "reserved", "min_unit", "max_unit", "step_size", "allocation_ratio")
 
 
 async def get_provider(db: Connection, provider_id: str) -> Row:
@@ -103,7 +107,7 @@ async def check_traits_exist(db: Connection, names: Sequence[str]) -> None:
 
 def render_inventory(row: Row) -> dict[str, Any]:
     """Return the API representation of an inventory."""
-    return {name: row[name] for name in FIELDS}
+    return {name: row[name] for name in INVENTORY_FIELDS}
 
 
 def check_generation(row: Row, expected: int | None) -> None:
@@ -140,7 +144,14 @@ class Providers:
             Route(
                 "POST", inventories_path, f"{rule}:create", self.add_inventory, 201, NEW_INVENTORY
             ),
-            Route("DELETE", inventories_path, f"{rule}:delete", self.clear, 204, since=(1, 5)),
+            Route(
+                "DELETE",
+                inventories_path,
+                f"{rule}:delete",
+                self.clear_inventories,
+                204,
+                since=(1, 5),
+            ),
             Route("GET", inventory_path, f"{rule}:show", self.inventory),
             Route("PUT", inventory_path, f"{rule}:update", self.set_inventory, 200, ONE_INVENTORY),
             Route("DELETE", inventory_path, f"{rule}:delete", self.remove_inventory, 204),
@@ -150,7 +161,13 @@ class Providers:
             Route("PUT", traits, f"{RULE}:traits:update", self.set_traits, 200, SET_TRAITS, (1, 6)),
             Route("DELETE", traits, f"{RULE}:traits:delete", self.clear_traits, 204, since=(1, 6)),
             Route("GET", aggregates_path, f"{RULE}:aggregates:list", self.aggregates, since=(1, 1)),
-            Route("PUT", aggregates_path, f"{RULE}:aggregates:update", self.set_aggregates, since=(1, 1)),
+            Route(
+                "PUT",
+                aggregates_path,
+                f"{RULE}:aggregates:update",
+                self.set_aggregates,
+                since=(1, 1),
+            ),
         ]
 
     def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
@@ -171,7 +188,9 @@ class Providers:
             body["root_provider_uuid"] = row["root_id"]
         return body
 
-    async def _bump(self, db: Connection, row: Row, expected: int | None = None) -> int:
+    async def _increment_generation(
+        self, db: Connection, row: Row, expected: int | None = None
+    ) -> int:
         """Increment a provider's generation and return it; raise Fault 409 if stale."""
         check_generation(row, expected)
         generation: int = row["generation"] + 1
@@ -201,7 +220,7 @@ class Providers:
 
     async def _matches_query(self, db: Connection, call: ApiRequest, row: Row) -> bool:
 
-        groups = groups_of(call, numbered=False)
+        groups = parse_request_groups(call, numbered=False)
         if not groups:
             return True
         provider = await load_provider_summary(db, row)
@@ -214,7 +233,7 @@ class Providers:
     async def create(self, call: ApiRequest) -> ApiResponse:
         call.allow()
         fields, now_us, table = call.body, self._service.now_us(), tables.provider
-        name_shape(fields["name"], "name")
+        validate_name(fields["name"], "name")
         if "parent_provider_uuid" in fields and call.microversion < (1, 14):
             raise bad_request(
                 "Additional properties are not allowed ('parent_provider_uuid' was unexpected)"
@@ -228,7 +247,9 @@ class Providers:
                 if parent is None or parent_id == provider_id:
                     raise bad_request("parent provider does not exist")
                 root_id = parent["root_id"]
-            if await rows.count(db, table, (table.c.name == fields["name"]) | (table.c.id == provider_id)):
+            if await rows.count(
+                db, table, (table.c.name == fields["name"]) | (table.c.id == provider_id)
+            ):
                 raise CodedFault(
                     409,
                     f"Conflicting resource provider name: {fields['name']} already exists.",
@@ -328,7 +349,7 @@ class Providers:
             "resource_provider_generation": row["generation"],
         }
 
-    async def _put(
+    async def _replace_inventories(
         self, db: Connection, call: ApiRequest, row: Row, desired: dict[str, Row]
     ) -> None:
         """Replace all of a provider's inventories.
@@ -351,7 +372,7 @@ class Providers:
         for name, fields in desired.items():
             if not await class_exists(db, name):
                 raise bad_request(f"Unknown resource class {name[:80]}")
-            columns = self._columns(call, name, fields)
+            columns = self._inventory_columns(call, name, fields)
             if name in current:
                 await rows.update(db, tables.inventory, current[name]["id"], columns)
             else:
@@ -363,7 +384,7 @@ class Providers:
                 }
                 await rows.insert(db, tables.inventory, {**new_row, **columns})
 
-    def _columns(self, call: ApiRequest, name: str, fields: Row) -> Row:
+    def _inventory_columns(self, call: ApiRequest, name: str, fields: Row) -> Row:
         ObjectSchema(INVENTORY, ["total"], more=False)(fields, f"inventories.{name}")
         reserved = fields.get("reserved", 0)
         reserved_too_large = (
@@ -388,8 +409,10 @@ class Providers:
         desired = call.body["inventories"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            generation = await self._bump(db, row, call.body["resource_provider_generation"])
-            await self._put(db, call, row, desired)
+            generation = await self._increment_generation(
+                db, row, call.body["resource_provider_generation"]
+            )
+            await self._replace_inventories(db, call, row, desired)
             by_class = await self._inventories_by_class(db, row["id"])
         return {
             "inventories": {
@@ -410,11 +433,13 @@ class Providers:
                     409 if new else 400,
                     f"Inventory of {name[:80]}: it is {'there already' if new else 'not there'}.",
                 )
-            generation = await self._bump(db, row, call.body.get("resource_provider_generation"))
+            generation = await self._increment_generation(
+                db, row, call.body.get("resource_provider_generation")
+            )
             desired = {
                 key: render_inventory(inventory_row) for key, inventory_row in current.items()
             } | {name: fields}
-            await self._put(db, call, row, desired)
+            await self._replace_inventories(db, call, row, desired)
             stored = (await self._inventories_by_class(db, row["id"]))[name]
         return {**render_inventory(stored), "resource_provider_generation": generation}
 
@@ -439,15 +464,15 @@ class Providers:
                 for key, inventory_row in current.items()
                 if key != name
             }
-            await self._put(db, call, row, remaining)
-            await self._bump(db, row)
+            await self._replace_inventories(db, call, row, remaining)
+            await self._increment_generation(db, row)
 
-    async def clear(self, call: ApiRequest) -> None:
+    async def clear_inventories(self, call: ApiRequest) -> None:
         """Remove all of a provider's inventories."""
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await self._put(db, call, row, {})
-            await self._bump(db, row)
+            await self._replace_inventories(db, call, row, {})
+            await self._increment_generation(db, row)
 
     async def usages(self, call: ApiRequest) -> dict[str, Any]:
         """Show a provider's usage of each resource class."""
@@ -505,7 +530,9 @@ class Providers:
         async with self._database.write() as db:
             row = await self._row(db, call)
             await check_traits_exist(db, trait_names)
-            generation = await self._bump(db, row, call.body["resource_provider_generation"])
+            generation = await self._increment_generation(
+                db, row, call.body["resource_provider_generation"]
+            )
             await self._put_traits(db, row, trait_names)
         return {"traits": trait_names, "resource_provider_generation": generation}
 
@@ -513,7 +540,7 @@ class Providers:
         """Remove all of a provider's traits."""
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await self._bump(db, row)
+            await self._increment_generation(db, row)
             await self._put_traits(db, row, [])
 
     async def _aggregates(self, db: Connection, provider_id: str) -> Sequence[str]:
@@ -534,7 +561,7 @@ class Providers:
 
     async def set_aggregates(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a provider's aggregates; before 1.19 the body is a plain list."""
-        payload = json_of(call)
+        payload = decode_request_body(call)
         has_generation = call.microversion >= (1, 19)
         if has_generation:
             schema = {
@@ -549,7 +576,9 @@ class Providers:
             row = await self._row(db, call)
             generation = row["generation"]
             if has_generation:
-                generation = await self._bump(db, row, payload["resource_provider_generation"])
+                generation = await self._increment_generation(
+                    db, row, payload["resource_provider_generation"]
+                )
             await rows.delete(db, table, table.c.provider_id == row["id"])
             for name in aggregate_ids:
                 await rows.insert(db, table, {"provider_id": row["id"], "aggregate_id": name})

@@ -8,29 +8,29 @@ from typing import Any
 import sqlalchemy as sa
 
 from computed.api.schemas import UUID
-from computed.placement.candidates import Group, ProviderSummary
+from computed.placement.candidates import ProviderSummary, RequestGroup
 from computed.scheduler.filters import Inventory
 from computed.tables import provider as tables
-from core.api.body import decoded
+from core.api.body import decode_json
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-SUFFIX = re.compile(r"(resources|required|member_of|in_tree)([a-zA-Z0-9_-]{0,64})")
+GROUP_PARAMETER = re.compile(r"(resources|required|member_of|in_tree)([a-zA-Z0-9_-]{0,64})")
 AMOUNT_MAX = 2**31 - 1
 
 
-def json_of(call: ApiRequest) -> Any:
+def decode_request_body(call: ApiRequest) -> Any:
     """Decode a JSON request body that may be a list, or raise Fault 400."""
     try:
-        return decoded(call.raw)
+        return decode_json(call.raw)
     except ValueError:
         raise bad_request("Expecting to find valid JSON in the request body.") from None
 
 
-def resources_of(raw: str) -> dict[str, int]:
+def parse_resources(raw: str) -> dict[str, int]:
     """Parse a `resources` value such as `VCPU:2,MEMORY_MB:512`, or raise Fault 400."""
     amounts: dict[str, int] = {}
     for part in raw.split(","):
@@ -50,7 +50,7 @@ def resources_of(raw: str) -> dict[str, int]:
     return amounts
 
 
-def _required(raw: str) -> tuple[list[frozenset[str]], set[str]]:
+def _parse_required(raw: str) -> tuple[list[frozenset[str]], set[str]]:
     """Parse a `required` value into any-of trait sets and forbidden traits."""
     if raw.startswith("in:"):
         return [frozenset(raw[3:].split(","))], set()
@@ -66,7 +66,7 @@ def _required(raw: str) -> tuple[list[frozenset[str]], set[str]]:
     return required, forbidden
 
 
-def _member_of(raw: str) -> tuple[list[frozenset[str]], set[str]]:
+def _parse_member_of(raw: str) -> tuple[list[frozenset[str]], set[str]]:
     """Parse a `member_of` value into any-of aggregate sets and forbidden aggregates."""
     negated = raw.startswith("!")
     ids = raw.removeprefix("!").removeprefix("in:").split(",")
@@ -77,11 +77,11 @@ def _member_of(raw: str) -> tuple[list[frozenset[str]], set[str]]:
     return ([], set(ids)) if negated else ([frozenset(ids)], set())
 
 
-def groups_of(call: ApiRequest, *, numbered: bool = True) -> list[Group]:
+def parse_request_groups(call: ApiRequest, *, numbered: bool = True) -> list[RequestGroup]:
     """Parse the request groups of a query, or raise Fault 400."""
     by_suffix: dict[str, Row] = {}
     for field, value in call.query.fields:
-        match = SUFFIX.fullmatch(field)
+        match = GROUP_PARAMETER.fullmatch(field)
         if match is None or (match[2] and not numbered):
             continue
         group = by_suffix.setdefault(
@@ -96,19 +96,19 @@ def groups_of(call: ApiRequest, *, numbered: bool = True) -> list[Group]:
             },
         )
         if match[1] == "resources":
-            group["resources"] = resources_of(value)
+            group["resources"] = parse_resources(value)
         elif match[1] == "required":
-            required, forbidden = _required(value)
+            required, forbidden = _parse_required(value)
             group["required"] += required
             group["forbidden"] |= forbidden
         elif match[1] == "member_of":
-            any_of_sets, forbidden_aggregates = _member_of(value)
+            any_of_sets, forbidden_aggregates = _parse_member_of(value)
             group["of"] += any_of_sets
             group["not"] |= forbidden_aggregates
         else:
             group["tree"] = value if numbered else ""
     return [
-        Group(
+        RequestGroup(
             suffix,
             parsed_group["resources"],
             tuple(parsed_group["required"]),
@@ -132,7 +132,11 @@ async def load_provider_summaries(db: Connection, only: str = "") -> list[Provid
     def where(column: sa.Column[Any]) -> list[sa.ColumnElement[bool]]:
         return [column == only] if only else []
 
-    inventory, traits, aggregates = tables.inventory, tables.provider_trait, tables.provider_aggregate
+    inventory, traits, aggregates = (
+        tables.inventory,
+        tables.provider_trait,
+        tables.provider_aggregate,
+    )
     inventories: dict[str, list[Row]] = {}
     for record in await rows.fetch_all(
         db, sa.select(inventory).where(*where(inventory.c.provider_id))
@@ -142,7 +146,9 @@ async def load_provider_summaries(db: Connection, only: str = "") -> list[Provid
     for record in await rows.fetch_all(db, sa.select(traits).where(*where(traits.c.provider_id))):
         traits_by_provider.setdefault(record["provider_id"], set()).add(record["trait"])
     aggregates_by_provider: dict[str, set[str]] = {}
-    for record in await rows.fetch_all(db, sa.select(aggregates).where(*where(aggregates.c.provider_id))):
+    for record in await rows.fetch_all(
+        db, sa.select(aggregates).where(*where(aggregates.c.provider_id))
+    ):
         aggregates_by_provider.setdefault(record["provider_id"], set()).add(record["aggregate_id"])
     table = tables.provider
     return [

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 VCPU, MEMORY_MB, DISK_GB = "VCPU", "MEMORY_MB", "DISK_GB"
 UNITS = {VCPU: "vCPU", MEMORY_MB: "MB of RAM"}
-SOFT = {"soft-affinity": 1, "soft-anti-affinity": -1}
+SOFT_POLICY_SIGNS = {"soft-affinity": 1, "soft-anti-affinity": -1}
 
 
 class Inventory(NamedTuple):
@@ -79,7 +79,9 @@ class SchedulingResult(NamedTuple):
             return "No valid host was found. There is no host."
         details = "; ".join(f"{host}: {reason}" for host, _, reason in self.reasons[:5])
         omitted = len(self.reasons) - 5
-        return f"No valid host was found. {details}" + (f"; and {omitted} more" if omitted > 0 else "")
+        return f"No valid host was found. {details}" + (
+            f"; and {omitted} more" if omitted > 0 else ""
+        )
 
 
 Filter = Callable[[HostView, RequestSpec], str]
@@ -203,7 +205,7 @@ FILTERS: Mapping[str, Filter] = {
 }
 
 
-def filters_of(spec: RequestSpec) -> dict[str, Filter]:
+def applicable_filters(spec: RequestSpec) -> dict[str, Filter]:
     """Return only the filters that could reject a host for this request.
 
     Most requests need only the liveness and capacity filters.
@@ -221,7 +223,7 @@ def filters_of(spec: RequestSpec) -> dict[str, Filter]:
     return {name: check for name, check in FILTERS.items() if not not_needed.get(name)}
 
 
-def weight(host: HostView, spec: RequestSpec) -> float:
+def weigh_host(host: HostView, spec: RequestSpec) -> float:
     """Return a host's weight, which grows with its fractions of free memory and vCPUs.
 
     A soft affinity or anti-affinity policy outweighs both.
@@ -231,15 +233,15 @@ def weight(host: HostView, spec: RequestSpec) -> float:
         inventory = host.inventories.get(name)
         if inventory is not None and inventory.total:
             score += inventory.free / (inventory.total * inventory.ratio)
-    sign = SOFT.get(spec.policy, 0)
+    sign = SOFT_POLICY_SIGNS.get(spec.policy, 0)
     return score + 10 * sign * spec.group_hosts.get(host.name, 0)
 
 
-def choose(hosts: Sequence[HostView], spec: RequestSpec) -> SchedulingResult:
+def choose_host(hosts: Sequence[HostView], spec: RequestSpec) -> SchedulingResult:
     """Select the host with the highest weight among those that pass all filters."""
     reasons: list[tuple[str, str, str]] = []
     best: tuple[float, HostView] | None = None
-    filters = tuple(filters_of(spec).items())
+    filters = tuple(applicable_filters(spec).items())
     for host in hosts:
         for name, check in filters:
             reason = check(host, spec)
@@ -247,7 +249,7 @@ def choose(hosts: Sequence[HostView], spec: RequestSpec) -> SchedulingResult:
                 reasons.append((host.name, name, reason))
                 break
         else:
-            score = weight(host, spec)
+            score = weigh_host(host, spec)
             reasons.append((host.name, "weight", f"{score:.3f}"))
             if best is None or (-score, host.name) < (-best[0], best[1].name):
                 best = (score, host)

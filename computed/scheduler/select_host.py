@@ -53,7 +53,11 @@ async def _with_group(db: Connection, server: Row, spec: RequestSpec) -> Request
     if group is None:
         return spec
     table = servers.TABLE
-    conditions = (table.c.group_id == group["id"], table.c.deleted_us == 0, table.c.id != server["id"])
+    conditions = (
+        table.c.group_id == group["id"],
+        table.c.deleted_us == 0,
+        table.c.id != server["id"],
+    )
     members_by_host: dict[str, int] = {}
     for row in await rows.fetch_all(db, sa.select(table.c.host).where(*conditions)):
         if row["host"]:
@@ -68,12 +72,14 @@ async def select_and_claim(
     db: Connection, service: Service, server: Row, spec: RequestSpec
 ) -> SchedulingResult:
     """Select a host, claim the server's resources on it and store the result."""
-    result = filters.choose(await hosts.views(db, service, spec), spec)
+    result = filters.choose_host(await hosts.load_host_views(db, service, spec), spec)
     await record_result(db, service, server["id"], result)
     if result.host is not None:
         owner = {"project_id": server["project_id"], "user_id": server["user_id"]}
         amounts = {result.host.id: dict(spec.resources)}
-        await claims.put(db, service, server["id"], amounts, owner={**owner, "kind": "INSTANCE"})
+        await claims.set_allocations(
+            db, service, server["id"], amounts, owner={**owner, "kind": "INSTANCE"}
+        )
     return result
 
 

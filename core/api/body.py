@@ -9,7 +9,7 @@ import msgspec
 DEPTH_MAX = 100  # Maximum nesting of objects and lists.
 
 
-def decoded(raw: bytes) -> Any:
+def decode_json(raw: bytes) -> Any:
     """Decode a JSON body whose nesting is within `DEPTH_MAX`.
 
     The decoder's own depth limit depends on the call stack. Without a fixed limit, a body accepted

@@ -18,8 +18,8 @@ from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.auth.service_token import SERVICE
 
-NOTHING: Mapping[str, Any] = MappingProxyType({})
-JUDGED_MAX = 1000
+EMPTY_TARGET: Mapping[str, Any] = MappingProxyType({})
+DECISION_CACHE_MAX = 1000
 
 
 class RequestContext:
@@ -40,15 +40,15 @@ class RequestContext:
         self.variables = variables or {}
         self.microversion = microversion
         self.allowed = rule in {PUBLIC, OWN}
-        self.absence_is_open = False  # If set, a caller without access may still get a 404.
-        self.known: dict[
+        self.not_found_is_public = False  # If set, a caller without access may still get a 404.
+        self.row_cache: dict[
             tuple[str, str], dict[str, Any]
         ] = {}  # Per-request cache of rows, keyed by kind and ID.
-        self._judged: dict[str, bool] = {}
+        self._decisions: dict[str, bool] = {}
         self._policy = policy
         self._identity = identity
 
-    def under(self, policy: Policy, rule: str = OWN) -> RequestContext:
+    def with_policy(self, policy: Policy, rule: str = OWN) -> RequestContext:
         """Return a context for the same caller under another service's policy.
 
         The new context uses the newest microversion.
@@ -71,22 +71,22 @@ class RequestContext:
         """True if the request had no token."""
         return self._identity is None
 
-    def is_allowed(self, rule: str, of: Mapping[str, Any] = NOTHING, **target: Any) -> bool:
+    def is_allowed(self, rule: str, of: Mapping[str, Any] = EMPTY_TARGET, **target: Any) -> bool:
         """Return True if the caller passes a policy rule for a target.
 
         Results are cached per request, because lists check the same rule for each row.
         """
         cache_key = f"{rule} {of!r} {target!r}"
-        is_allowed = self._judged.get(cache_key)
+        is_allowed = self._decisions.get(cache_key)
         if is_allowed is None:
             facts = {**self.variables, "target": dict(target), **of}
             is_allowed = self._policy.allows(rule, self.identity, facts)
-            if len(self._judged) < JUDGED_MAX:
-                self._judged[cache_key] = is_allowed
+            if len(self._decisions) < DECISION_CACHE_MAX:
+                self._decisions[cache_key] = is_allowed
         return is_allowed
 
     def allow(
-        self, rule: str | None = None, of: Mapping[str, Any] = NOTHING, **target: Any
+        self, rule: str | None = None, of: Mapping[str, Any] = EMPTY_TARGET, **target: Any
     ) -> None:
         """Enforce the request's rule, or `rule`, for a target; raise Fault 403 if denied.
 
@@ -98,9 +98,9 @@ class RequestContext:
             raise forbidden(f"You are not authorized to perform the requested action: {name}.")
         self.allowed = True
 
-    def may_know_absence(self) -> bool:
+    def may_see_not_found(self) -> bool:
         """Return True if the caller may get a 404 instead of a 403 for a missing resource.
 
         Unless access was already granted, the rule is checked without any resource attributes.
         """
-        return self.allowed or self.absence_is_open or self.is_allowed(self.rule)
+        return self.allowed or self.not_found_is_public or self.is_allowed(self.rule)

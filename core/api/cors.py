@@ -10,8 +10,8 @@ from core.http.message import Request, Response
 
 ORIGIN = ("Access-Control-Allow-Origin", "*")
 METHODS = "GET, HEAD, POST, PUT, PATCH, DELETE"
-KEPT_S = 600
-ANSWER = (ORIGIN, ("Access-Control-Expose-Headers", "*"))
+MAX_AGE_S = 600
+RESPONSE_HEADERS = (ORIGIN, ("Access-Control-Expose-Headers", "*"))
 
 
 def is_preflight(request: Request) -> bool:
@@ -22,7 +22,10 @@ def is_preflight(request: Request) -> bool:
 
 def preflight(request: Request) -> Response:
     """Return a preflight response that allows all API methods and the requested headers."""
-    headers = [("Access-Control-Allow-Methods", METHODS), ("Access-Control-Max-Age", str(KEPT_S))]
+    headers = [
+        ("Access-Control-Allow-Methods", METHODS),
+        ("Access-Control-Max-Age", str(MAX_AGE_S)),
+    ]
     requested_headers = request.header("access-control-request-headers")
     if requested_headers:
         headers.append(("Access-Control-Allow-Headers", requested_headers))

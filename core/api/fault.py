@@ -38,7 +38,7 @@ class Fault(Refused):
 
 
 @contextlib.contextmanager
-def refusals() -> Iterator[None]:
+def faults_as_errors() -> Iterator[None]:
     """Convert a Fault to the matching `core.errors` exception, for non-HTTP callers."""
     try:
         yield

@@ -33,7 +33,7 @@ class InProcessClient:
         """Return True if an API is registered under the prefix."""
         return prefix in self._apps
 
-    async def ask(
+    async def request(
         self,
         context: RequestContext,
         method: str,

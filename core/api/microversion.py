@@ -30,13 +30,13 @@ class Microversions(NamedTuple):
     lowest: Version
     highest: Version
 
-    def chosen(self, header: str | None) -> Version:
+    def negotiate(self, header: str | None) -> Version:
         """Return the microversion that a request header selects.
 
         Raises:
             Fault: 400 if the version is malformed, or 406 if it is unsupported.
         """
-        requested = self._wanted(header or "")
+        requested = self._requested(header or "")
         if requested is None:
             return self.lowest
         if requested == "latest":
@@ -53,7 +53,7 @@ class Microversions(NamedTuple):
             )
         return version
 
-    def _wanted(self, header: str) -> str | None:
+    def _requested(self, header: str) -> str | None:
         for part in header.split(","):
             service, _, requested = part.strip().partition(" ")
             if service.lower() == self.service:

@@ -27,17 +27,17 @@ COMPARATORS: Mapping[str, Callable[[str, str], bool]] = {
 }
 
 
-class Inexact(NamedTuple):
+class InexactFilter(NamedTuple):
     """An inexact filter: an attribute, a comparator and the value to compare with."""
 
     attribute: str
     comparator: str
-    wanted: str
+    operand: str
 
     def matches(self, row: Mapping[str, Any]) -> bool:
         """Return True if a row passes the filter; a missing attribute never passes."""
         value = row.get(self.attribute)
-        return isinstance(value, str) and COMPARATORS[self.comparator](value, self.wanted)
+        return isinstance(value, str) and COMPARATORS[self.comparator](value, self.operand)
 
 
 class Query:
@@ -81,13 +81,13 @@ class Query:
         """Return the exact filters that the query sets on `attributes`."""
         return {name: self._last[name] for name in attributes if name in self._last}
 
-    def inexact(self, *attributes: str) -> list[Inexact]:
+    def inexact(self, *attributes: str) -> list[InexactFilter]:
         """Return the inexact filters that the query sets on `attributes`."""
         filters = []
         for field, operand in self.fields:
             name, separator, comparator = field.partition("__")
             if separator and name in attributes and comparator in COMPARATORS:
-                filters.append(Inexact(name, comparator, operand))
+                filters.append(InexactFilter(name, comparator, operand))
         return filters
 
     def limit(self) -> int | None:

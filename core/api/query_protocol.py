@@ -20,10 +20,10 @@ DEPTH_MAX = 8
 NUMBER = re.compile(r"[0-9]{1,6}")
 XML = ("Content-Type", "text/xml")
 FORM = "form"  # Request context key for the parameters parsed during authentication.
-SIGNED = re.compile(  # Parameters common to every request.
+COMMON_PARAMETER = re.compile(  # Parameters common to every request.
     r"Action|Version|X-Amz-.*|AWSAccessKeyId|Signature(Method|Version)?|Timestamp|SecurityToken"
 )
-BARE = re.compile(
+INVALID_XML_CHAR = re.compile(
     r"[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]"
 )  # Characters that XML cannot represent.
 
@@ -116,11 +116,13 @@ def element(name: str, value: Any) -> str:
     elif isinstance(value, bool):
         inner = str(value).lower()
     else:
-        inner = escape(BARE.sub("\ufffd", str(value)))
+        inner = escape(INVALID_XML_CHAR.sub("\ufffd", str(value)))
     return f"<{name}>{inner}</{name}>"
 
 
-def answer(namespace: str, action: str, result: Mapping[str, Any] | None, request_id: str) -> bytes:
+def success_document(
+    namespace: str, action: str, result: Mapping[str, Any] | None, request_id: str
+) -> bytes:
     """Return the XML document of a successful response."""
     inner = "" if result is None else element(f"{action}Result", result)
     inner += element("ResponseMetadata", {"RequestId": request_id})

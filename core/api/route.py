@@ -73,12 +73,12 @@ class _Node(Generic[A]):
 class RouteTable:
     """All routes of one API.
 
-    `not_built` lists the path prefixes of documented extensions that are not implemented.
+    `unimplemented` lists the path prefixes of documented extensions that are not implemented.
     """
 
-    def __init__(self, routes: Iterable[Route], *, not_built: Iterable[str] = ()) -> None:
+    def __init__(self, routes: Iterable[Route], *, unimplemented: Iterable[str] = ()) -> None:
         self.routes = tuple(routes)
-        self._not_built = tuple(f"{path.strip('/')}/" for path in not_built)
+        self._unimplemented = tuple(f"{path.strip('/')}/" for path in unimplemented)
         self._root: _Node[Any] = _Node()
         for route in self.routes:
             self._add(route)
@@ -104,7 +104,7 @@ class RouteTable:
             Fault: 400 for a malformed path, 404 for an unknown one, 405 for an unsupported method,
                 or 501 for an unimplemented extension.
         """
-        if f"{path.strip('/')}/".startswith(self._not_built):
+        if f"{path.strip('/')}/".startswith(self._unimplemented):
             raise Fault(501, "This API extension is not supported.")
         leaf = self._walk(self._root, path.strip("/").split("/"), 0, ())
         if leaf is None:
@@ -135,10 +135,10 @@ class RouteTable:
                 return leaf
         if node.variable is None or not raw:
             return None
-        return self._walk(node.variable, segments, at + 1, (*values, decoded(raw)))
+        return self._walk(node.variable, segments, at + 1, (*values, decode_segment(raw)))
 
 
-def decoded(segment: str) -> str:
+def decode_segment(segment: str) -> str:
     """Percent-decode a path segment or query value.
 
     Raises:

@@ -31,7 +31,7 @@ class ObjectSchema:
     attributes: Attributes
     required: Sequence[str] = ()
     more: bool = True
-    least: int = 0  # Minimum number of attributes.
+    min_properties: int = 0  # Minimum number of attributes.
 
     def __call__(self, value: Any, where: str) -> None:
         """Raise Fault 400 if the value does not match the schema."""
@@ -40,7 +40,7 @@ class ObjectSchema:
         for name in self.required:
             if name not in value:
                 raise bad_request(f"'{name}' is a required property of '{where}'")
-        if len(value) < self.least:
+        if len(value) < self.min_properties:
             raise bad_request(f"'{where}' does not have enough properties")
         for name, item in value.items():
             check = self.attributes.get(name)

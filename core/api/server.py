@@ -18,14 +18,14 @@ from aiohttp.http import HttpProcessingError, RawRequestMessage
 
 from core import limits
 from core.http.listener import (
-    BARREN_BYTES_MAX,
     BODYLESS,
     CONTINUE,
+    OVERHEAD_BYTES_MAX,
     Connection,
     Listener,
     ascii_request_line,
     close_body,
-    fault_of_framing,
+    framing_error,
     raw_error_response,
     report_failure,
 )
@@ -58,7 +58,7 @@ class ApiConnection(Connection):
         super().__init__(server)
         self._protocol = web.Server(
             self._serve,
-            request_factory=self._next,
+            request_factory=self._create_request,
             logger=log,
             access_log=None,
             tcp_keepalive=False,
@@ -72,37 +72,37 @@ class ApiConnection(Connection):
         # Body stream of the latest request that aiohttp started.
         self._content: StreamReader | None = None
         # aiohttp's task that loops over requests.
-        self._turns: asyncio.Task[None] | None = None
-        self._handing_over = False  # The latest request has not reached `_serve` yet.
+        self._request_loop: asyncio.Task[None] | None = None
+        self._dispatch_pending = False  # The latest request has not reached `_serve` yet.
         self._waiting = False  # A handler is waiting for more of the body.
         # Loop time when the handler stopped waiting. Time since then does not count against the
         # client.
         self._fed_at = 0.0
-        self._continue_wanted = False
-        self._between = True  # The next byte starts a new request.
-        self._held_bytes = 0  # Bytes that aiohttp has buffered for requests not yet started.
-        self._switched = False  # Upgraded to a WebSocket.
+        self._expects_continue = False
+        self._between_requests = True  # The next byte starts a new request.
+        self._buffered_bytes = 0  # Bytes that aiohttp has buffered for requests not yet started.
+        self._upgraded = False  # Upgraded to a WebSocket.
 
     # -- transport callbacks -------------------------------------------------------------------
 
-    def _take(self, data: bytes) -> None:
+    def _feed(self, data: bytes) -> None:
         assert self._transport is not None
         # Connect late, because only now is it known whether the transport uses TLS.
         if not self._protocol.connected:
             self._protocol.connection_made(self._transport)
         content = self._content
         body_complete = (content is None or content.is_eof()) and not self._queued
-        if self._between and body_complete and not self.busy:
-            self._between = False
+        if self._between_requests and body_complete and not self.busy:
+            self._between_requests = False
             self._arm(limits.HEADER_TIMEOUT_S)
             data = ascii_request_line(data)
         before = 0 if content is None else content.total_bytes
         self._protocol.data_received(data)
-        if self._switched or (content is not None and content.total_bytes > before):
-            self._held_bytes = 0
+        if self._upgraded or (content is not None and content.total_bytes > before):
+            self._buffered_bytes = 0
         else:
-            self._held_bytes += len(data)
-        if self._held_bytes > BARREN_BYTES_MAX:
+            self._buffered_bytes += len(data)
+        if self._buffered_bytes > OVERHEAD_BYTES_MAX:
             if not self.busy:
                 self._transport.write(raw_error_response(431, "the request headers are too large"))
             self.close()
@@ -117,14 +117,14 @@ class ApiConnection(Connection):
         self._pass_body()
         if self._client_finished and not self.busy:
             self.close()
-        return not self._switched
+        return not self._upgraded
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Deliver the body data already received, then notify aiohttp."""
         self._lost = self._waiting = True
         self._pass_body()
         self._protocol.connection_lost(exc)
-        request_loop, self._turns = self._turns, None
+        request_loop, self._request_loop = self._request_loop, None
         if request_loop is not None and not self.busy:
             # Otherwise the task keeps waiting, untracked, for the rest of a rejected body.
             request_loop.cancel()
@@ -146,12 +146,12 @@ class ApiConnection(Connection):
     def want_body(self) -> None:
         """Fetch buffered body data for the handler, first sending `100 Continue` if due."""
         assert self._transport is not None
-        if self._continue_wanted and not self._closing:
-            self._continue_wanted = False
+        if self._expects_continue and not self._closing:
+            self._expects_continue = False
             self._transport.write(CONTINUE)
         if not self._waiting:
             self._waiting = True
-            self._body_from += self._loop.time() - self._fed_at
+            self._body_start += self._loop.time() - self._fed_at
         self._loop.call_soon(self._pass_body)
 
     def resume_input(self) -> None:
@@ -159,9 +159,9 @@ class ApiConnection(Connection):
 
     def _pass_body(self) -> None:
         """Move body data from aiohttp's buffer to a waiting handler."""
-        if self._at_work is None or self._content is None or not self._waiting:
+        if self._current_request is None or self._content is None or not self._waiting:
             return
-        body, content = self._at_work.body, self._content
+        body, content = self._current_request.body, self._content
         try:
             # Reading makes the parser resume with the input that it had set aside.
             while data := content.read_nowait():
@@ -181,9 +181,14 @@ class ApiConnection(Connection):
 
     def _awaited_body(self) -> Body | None:
         content = self._content
-        if self._at_work is None or content is None or content.is_eof() or not self._waiting:
+        if (
+            self._current_request is None
+            or content is None
+            or content.is_eof()
+            or not self._waiting
+        ):
             return None
-        return self._at_work.body
+        return self._current_request.body
 
     # -- handling ------------------------------------------------------------------------------
 
@@ -192,7 +197,7 @@ class ApiConnection(Connection):
         """True if aiohttp has parsed messages that it has not started to handle."""
         return bool(self._protocol._messages)  # noqa: SLF001 - aiohttp has no public API
 
-    def _next(
+    def _create_request(
         self,
         message: RawRequestMessage,
         content: StreamReader,
@@ -204,7 +209,7 @@ class ApiConnection(Connection):
 
         The host of an absolute target is dropped, because decoding it can raise.
         """
-        self._content, self._turns, self._handing_over = content, task, True
+        self._content, self._request_loop, self._dispatch_pending = content, task, True
         if message.url.absolute:
             message = message._replace(url=message.url.relative())
         return web.BaseRequest(message, content, protocol, writer, task, self._loop)
@@ -216,12 +221,12 @@ class ApiConnection(Connection):
         """
         # Placeholder that is never sent, because the connection is closed in that case.
         web_response = web.StreamResponse(status=500)
-        self._handing_over = False
+        self._dispatch_pending = False
         if self._closing:
             return web_response
         request = self._begin(web_request)
         try:
-            fault = fault_of_framing(request) or _fault_of_size(web_request)
+            fault = framing_error(request) or _header_size_error(web_request)
             if fault is None:
                 response = await self._handler()(request)
             else:
@@ -229,7 +234,7 @@ class ApiConnection(Connection):
                 text = f"{fault[1]}\n".encode()
                 response = Response(fault[0], [("Content-Type", "text/plain")], text)
             if isinstance(response, WebSocketUpgrade):
-                self._switched = True
+                self._upgraded = True
                 web_response = await response.run(web_request)
             else:
                 web_response = await self._respond(web_request, request, response)
@@ -237,8 +242,8 @@ class ApiConnection(Connection):
             report_failure(request, error)
             self.abort()
         finally:
-            self._rest()
-        self._between = True
+            self._clear_request()
+        self._between_requests = True
         if self._client_finished and not self._closing:
             self.close()
         elif not self._closing:
@@ -263,18 +268,18 @@ class ApiConnection(Connection):
         # Also close after a chunked body, because aiohttp turns its last trailer into a header of
         # the next request. Behind a proxy, that request may be another client's.
         request.keep_alive = web_request.keep_alive and b"upgrade" not in headers and not chunked
-        self._introduce(request)
-        is_sized = not chunked and fault_of_framing(request) is None
+        self._set_peer(request)
+        is_sized = not chunked and framing_error(request) is None
         request.body = Body(self, web_request.content_length or 0 if is_sized else None)
         content = web_request.content
         if content.at_eof():
             request.body.finish()
         expects = headers.get(b"expect", b"").lower() == b"100-continue"
-        self._continue_wanted = expects and not content.total_bytes and not content.is_eof()
+        self._expects_continue = expects and not content.total_bytes and not content.is_eof()
         consumed = len(target) + _header_bytes(web_request) + content.total_bytes + limits.KIB
-        self._held_bytes = max(0, self._held_bytes - consumed)
-        self._task, self._at_work, self._waiting = asyncio.current_task(), request, False
-        self._body_from = self._fed_at = self._loop.time()
+        self._buffered_bytes = max(0, self._buffered_bytes - consumed)
+        self._task, self._current_request, self._waiting = asyncio.current_task(), request, False
+        self._body_start = self._fed_at = self._loop.time()
         self._body_bytes = 0
         self._disarm()
         return request
@@ -320,7 +325,7 @@ class ApiConnection(Connection):
     def _client_finished(self) -> bool:
         """True if the client has half-closed and none of its requests is queued."""
         follows = self._queued and (self._content is None or self._content.is_eof())
-        return self._ended and not follows and not self._handing_over
+        return self._ended and not follows and not self._dispatch_pending
 
     def _is_last(self, web_request: web.BaseRequest, request: Request) -> bool:
         """Return True if the connection must close after this response.
@@ -330,7 +335,7 @@ class ApiConnection(Connection):
         if self._client_finished or self._server.draining or not request.keep_alive:
             return True
         is_large = (request.body.length or 0) > limits.BODY_DRAIN_BYTES_MAX
-        return not web_request.content.is_eof() and (self._continue_wanted or is_large)
+        return not web_request.content.is_eof() and (self._expects_continue or is_large)
 
     async def _stream(
         self, body: AsyncIterator[bytes], web_response: web.StreamResponse, size: int | None
@@ -346,7 +351,7 @@ class ApiConnection(Connection):
             try:
                 await web_response.write(chunk)
             except ConnectionError:
-                if not self._changes:
+                if not self._is_mutating:
                     raise
         if size is not None and sent != size:
             log.error("a response body ended after %d of %d bytes", sent, size)
@@ -357,7 +362,7 @@ def _header_bytes(web_request: web.BaseRequest) -> int:
     return sum(len(name) + len(value) + 4 for name, value in web_request.raw_headers)
 
 
-def _fault_of_size(web_request: web.BaseRequest) -> tuple[int, str] | None:
+def _header_size_error(web_request: web.BaseRequest) -> tuple[int, str] | None:
     """Check the total header size, since aiohttp limits only each size and the count."""
     is_small = _header_bytes(web_request) <= limits.HEADER_BYTES_MAX
     return None if is_small else (431, "the request headers are too large")

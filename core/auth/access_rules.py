@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import NamedTuple
 
-WILD = re.compile(r"(\*\*|\*|\{[^{}/]*\})")
+WILDCARD = re.compile(r"(\*\*|\*|\{[^{}/]*\})")
 STEPS_MAX = 100_000  # Budget of path characters matched against rules per request.
 # Service type aliases from the Service Types Authority. Catalogs and rules may use either name.
 ALIASES = dict.fromkeys(("volume", "volumev2", "volumev3", "block-store"), "block-storage")
@@ -41,7 +41,7 @@ def permits(rules: Iterable[AccessRule], service: str, method: str, path: str) -
         if type_of(rule.service) != type_of(service) or rule.method != method:
             continue
         pattern = pattern_of(rule.path)
-        if not path.startswith(pattern.beginning):
+        if not path.startswith(pattern.prefix):
             continue
         left -= len(path)
         if left < 0:
@@ -59,8 +59,8 @@ class PathPattern:
     """
 
     def __init__(self, text: str) -> None:
-        pieces = WILD.split(text)
-        self.beginning = pieces[0]
+        pieces = WILDCARD.split(text)
+        self.prefix = pieces[0]
         self._chars: dict[str, int] = {}  # Mask of the literal atoms for each character.
         # Masks of the wildcard atoms that match within one segment and across segments.
         self._within = self._across = 0

@@ -9,11 +9,11 @@ from __future__ import annotations
 from core.auth.identity import Identity
 from core.auth.keyring import Keyring
 from core.auth.revocation import RevocationList
-from core.auth.token import unseal
+from core.auth.token import decrypt_identity
 from core.env import Env
 from core.errors import Refused
 
-REMEMBERED_MAX = 4096
+CACHE_MAX = 4096
 RELOAD_EVERY_US = 1_000_000
 
 
@@ -24,9 +24,9 @@ class Authenticator:
         self._env = env
         self._keyring = keyring
         self._revoked = revoked
-        self._remembered: dict[str, Identity] = {}
+        self._cache: dict[str, Identity] = {}
         self._generation = keyring.generation
-        self._looked_us = 0
+        self._reloaded_us = 0
 
     def verify(self, token: str, *, limited: bool = False) -> Identity:
         """Return the identity of a token that is currently valid.
@@ -40,15 +40,15 @@ class Authenticator:
         now_us = self._env.wall_us()
         if self._generation != self._keyring.generation:
             self._generation = self._keyring.generation
-            self._remembered.clear()  # A key may have been removed.
-        identity = self._remembered.get(token)
+            self._cache.clear()  # A key may have been removed.
+        identity = self._cache.get(token)
         if identity is None:
-            identity = self._open(token, now_us)
-            if len(self._remembered) >= REMEMBERED_MAX:
-                self._remembered.clear()
-            self._remembered[token] = identity
+            identity = self._decrypt(token, now_us)
+            if len(self._cache) >= CACHE_MAX:
+                self._cache.clear()
+            self._cache[token] = identity
         if now_us >= identity.expires_us:
-            self._remembered.pop(token, None)
+            self._cache.pop(token, None)
             raise Refused("ExpiredToken", "the token has expired")
         if self._revoked.revoked(identity):
             raise Refused("RevokedToken", "the token has been revoked")
@@ -56,15 +56,15 @@ class Authenticator:
             raise Refused("LimitedToken", "the token's access rules do not allow this request")
         return identity
 
-    def _open(self, token: str, now_us: int) -> Identity:
+    def _decrypt(self, token: str, now_us: int) -> Identity:
         try:
-            return unseal(self._keyring.keys, token)
+            return decrypt_identity(self._keyring.keys, token)
         except Refused as error:
             # The keys may have been rotated. Reloads are rate-limited so that bad tokens cannot
             # cause disk load.
-            if error.code != "UnknownKey" or abs(now_us - self._looked_us) < RELOAD_EVERY_US:
+            if error.code != "UnknownKey" or abs(now_us - self._reloaded_us) < RELOAD_EVERY_US:
                 raise
-            self._looked_us = now_us
+            self._reloaded_us = now_us
             if not self._keyring.reload_if_changed():
                 raise
-        return unseal(self._keyring.keys, token)
+        return decrypt_identity(self._keyring.keys, token)

@@ -48,17 +48,17 @@ def verify(request: SignedRequest, secret: str, now_s: int) -> None:
     elif request.params.get("SignatureVersion") == "2":
         _verify_v2(request, secret, now_s)
     else:
-        raise bad("the signature version is not supported")
+        raise invalid_signature("the signature version is not supported")
 
 
-def bad(reason: str) -> Refused:
+def invalid_signature(reason: str) -> Refused:
     """Return the error for an invalid signature."""
     return Refused("BadSignature", reason)
 
 
 def _compare(expected: str, actual: str) -> None:
     if not hmac.compare_digest(expected.encode(), actual.encode("utf-8", "replace")):
-        raise bad("the signature does not match")
+        raise invalid_signature("the signature does not match")
 
 
 def _query(params: Mapping[str, str]) -> str:
@@ -79,9 +79,9 @@ def _check_time(text: str, form: str, now_s: int) -> None:
     try:
         seconds = timegm(datetime.strptime(text, form).timetuple())  # noqa: DTZ007 - UTC by definition
     except ValueError:
-        raise bad("the signature timestamp is malformed") from None
+        raise invalid_signature("the signature timestamp is malformed") from None
     if abs(now_s - seconds) > SKEW_MAX_S:
-        raise bad("the signature is too old or from the future")
+        raise invalid_signature("the signature is too old or from the future")
 
 
 def _verify_v2(request: SignedRequest, secret: str, now_s: int) -> None:
@@ -92,7 +92,7 @@ def _verify_v2(request: SignedRequest, secret: str, now_s: int) -> None:
         params.setdefault("SignatureMethod", "HmacSHA256")
     )
     if digest is None:
-        raise bad("the signature method is not supported")
+        raise invalid_signature("the signature method is not supported")
     matches = []
     for host in dict.fromkeys((request.host, request.host.rpartition(":")[0])):
         # Some clients sign the host without its port.
@@ -120,16 +120,18 @@ def _verify_v4(request: SignedRequest, secret: str, now_s: int) -> None:
         params = {name: v for name, v in request.params.items() if name != "X-Amz-Signature"}
     parts = fields.get("Credential", "").split("/")
     if len(parts) != 5 or parts[4] != "aws4_request" or parts[0] != request.access:
-        raise bad("the credential scope is malformed")
+        raise invalid_signature("the credential scope is malformed")
     _, date, region, service, _ = parts
     if service == "s3":
-        raise bad("a signature scoped to S3 is not valid for this service")
+        raise invalid_signature("a signature scoped to S3 is not valid for this service")
     if not stamp.startswith(date) or len(date) != 8:
-        raise bad("the signature's date does not match its credential scope")
+        raise invalid_signature("the signature's date does not match its credential scope")
     _check_time(stamp, "%Y%m%dT%H%M%SZ", now_s)
     signed = [name for name in fields.get("SignedHeaders", "").split(";") if name]
     if "host" not in signed or any(name not in headers for name in signed):
-        raise bad("the signed headers omit the host header, or a signed header is missing")
+        raise invalid_signature(
+            "the signed headers omit the host header, or a signed header is missing"
+        )
     canonical = "\n".join(
         (
             request.verb.upper(),
@@ -170,7 +172,7 @@ def verify_s3(string_to_sign: bytes, signature: str, secret: str) -> None:
     lines = string_to_sign.split(b"\n")
     scope = lines[2].split(b"/") if len(lines) == 4 and lines[0] == ALGORITHM.encode() else []
     if len(scope) != 4 or scope[3] != b"aws4_request" or scope[2] not in {b"s3", b"iam", b"sts"}:
-        raise bad("the string to sign is malformed")
+        raise invalid_signature("the string to sign is malformed")
     key = b"AWS4" + secret.encode()
     for part in scope:
         key = hmac.digest(key, part, "sha256")

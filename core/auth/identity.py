@@ -64,7 +64,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
         """The audit ID of the first token in the chain."""
         return self.audit_ids[-1] if self.audit_ids else ""
 
-    def speaks_for(self, host: str) -> bool:
+    def may_act_for(self, host: str) -> bool:
         """Return True if the caller may act for a host.
 
         A daemon on a remote node may act only for that node.

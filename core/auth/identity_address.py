@@ -32,7 +32,7 @@ def locate_identity_service(installation: Installation, config: Config) -> Ident
     if config.cluster_listen is None or config.database:
         return IdentityAddress(True, installation.api_socket, None)
     trust = Trust(installation.identity)
-    roster = trust.roster()
+    roster = trust.membership()
     primary = roster.member(roster.keeper)
     if primary is None or primary.name == config.node:
         return IdentityAddress(True, installation.api_socket, None)

@@ -28,18 +28,18 @@ from core.rpc.mtls import Trust
 
 log = logging.getLogger("ringstack.identity")
 
-ASK_TIMEOUT_S = 10.0
+CALL_TIMEOUT_S = 10.0
 RETRY_S = 0.1
 KEYS_MAX = 10_000
 # After this, a cached key is refreshed if the identity service is reachable.
 KEY_FRESH_US = 300_000_000
 ABSENT_FRESH_US = 1_000_000
-FORGET_EVERY_US = 600_000_000
+PURGE_INTERVAL_US = 600_000_000
 
 
 class _CachedKey(NamedTuple):
     key: wire.KeyReply | None
-    asked_us: int
+    fetched_us: int
 
 
 class IdentityLink:
@@ -64,7 +64,7 @@ class IdentityLink:
         self._keyring = keyring
         self._tasks: list[asyncio.Task[None]] = []
         self._synced = asyncio.Event()
-        self._forgot_us = 0
+        self._purged_us = 0
 
     def start(self) -> None:
         """Connect and start following revocations and key rotations."""
@@ -95,10 +95,10 @@ class IdentityLink:
             Refused: The token is invalid.
             Unavailable: The identity service has not been reached yet.
         """
-        self._need_contact()
+        self._require_contact()
         return self._authenticator.verify(token, limited=True)
 
-    def _need_contact(self) -> None:
+    def _require_contact(self) -> None:
         if not self._synced.is_set():
             raise Unavailable("NoIdentityService", "the identity service has not been reached yet")
 
@@ -110,7 +110,7 @@ class IdentityLink:
         Raises:
             Unavailable: The identity service is unreachable and no usable entry is cached.
         """
-        self._need_contact()
+        self._require_contact()
         name = f"{access}/{hashlib.sha256(token.encode()).hexdigest()}" if token else access
         cached = self._keys.get(name)
         if cached is not None and self._fresh(cached):
@@ -118,7 +118,7 @@ class IdentityLink:
         try:
             frame_status, head = await self._call(wire.ACCESS_KEY, wire.KeyCall(access, token))
         except Unavailable:
-            if cached is not None and cached.key and not self._withdrawn(cached.key):
+            if cached is not None and cached.key and not self._is_revoked(cached.key):
                 return cached.key
             raise
         key = None
@@ -130,13 +130,13 @@ class IdentityLink:
         return key
 
     def _fresh(self, cached: _CachedKey) -> bool:
-        age_us = abs(self._env.wall_us() - cached.asked_us)
+        age_us = abs(self._env.wall_us() - cached.fetched_us)
         if cached.key is None:
             return age_us < ABSENT_FRESH_US
         changed = self.revoked.superseded(cached.key.identity)
-        return age_us < KEY_FRESH_US and not changed and not self._withdrawn(cached.key)
+        return age_us < KEY_FRESH_US and not changed and not self._is_revoked(cached.key)
 
-    def _withdrawn(self, key: wire.KeyReply) -> bool:
+    def _is_revoked(self, key: wire.KeyReply) -> bool:
         """Return True if any of a key's permissions may have been revoked.
 
         A role session ends with the key that assumed the role.
@@ -208,8 +208,8 @@ class IdentityLink:
         Raises:
             Unavailable: The identity service is unreachable.
         """
-        _, head = await self._call(wire.PEOPLE, wire.PeopleCall(principals))
-        return msgspec.msgpack.decode(head, type=wire.PeopleReply).ids
+        _, head = await self._call(wire.PRINCIPALS, wire.PrincipalsCall(principals))
+        return msgspec.msgpack.decode(head, type=wire.PrincipalsReply).ids
 
     async def login(self, user: str, key: str, source: str = "") -> wire.LoginReply | None:
         """Log in with a user name and password; return None if the login is rejected.
@@ -226,10 +226,10 @@ class IdentityLink:
 
     async def _call(self, operation: int, call: msgspec.Struct) -> tuple[int, bytes]:
         try:
-            async with asyncio.timeout(ASK_TIMEOUT_S):
+            async with asyncio.timeout(CALL_TIMEOUT_S):
                 if not self._link.up:
-                    await self._link.wait_up(ASK_TIMEOUT_S / 2)
-                frame = await self._link.ask(operation, 0, msgspec.msgpack.encode(call))
+                    await self._link.wait_up(CALL_TIMEOUT_S / 2)
+                frame = await self._link.request(operation, 0, msgspec.msgpack.encode(call))
         except TimeoutError:
             raise Unavailable(
                 "NoIdentityService", "the identity service does not respond"
@@ -244,7 +244,7 @@ class IdentityLink:
             if not await self._link.wait_up(wire.POLL_S):
                 continue
             call = msgspec.msgpack.encode(wire.EventsCall(self.revoked.last, self._synced.is_set()))
-            frame = await self._link.ask(wire.EVENTS, 0, call)
+            frame = await self._link.request(wire.EVENTS, 0, call)
             if frame.status != wire.OK:
                 await asyncio.sleep(RETRY_S)
                 continue
@@ -253,10 +253,10 @@ class IdentityLink:
                 self.revoked.add(Revocation(*event))
             if reply.synced:
                 self._synced.set()
-            self._forget()
+            self._purge()
 
-    def _forget(self) -> None:
+    def _purge(self) -> None:
         now_us = self._env.wall_us()
-        if now_us - self._forgot_us > FORGET_EVERY_US:
-            self._forgot_us = now_us
-            self.revoked.purge_before(now_us - wire.REVOCATION_KEPT_US)
+        if now_us - self._purged_us > PURGE_INTERVAL_US:
+            self._purged_us = now_us
+            self.revoked.purge_before(now_us - wire.REVOCATION_RETENTION_US)

@@ -17,9 +17,9 @@ ACCESS_KEY = 65
 LOGIN = 66
 ACCESS_RULES = 67
 PROJECT = 68
-PEOPLE = 69
+PRINCIPALS = 69
 OPERATIONS = frozenset(
-    {EVENTS, ACCESS_KEY, LOGIN, ACCESS_RULES, PROJECT, PEOPLE}
+    {EVENTS, ACCESS_KEY, LOGIN, ACCESS_RULES, PROJECT, PRINCIPALS}
 )  # No other daemon uses these numbers.
 
 # Reply statuses.
@@ -29,7 +29,7 @@ FAILED = 6  # The lookup failed; retry.
 BAD = 7  # The call is malformed.
 
 POLL_S = 20.0
-REVOCATION_KEPT_US = 86_400_000_000  # The maximum lifetime of a token.
+REVOCATION_RETENTION_US = 86_400_000_000  # The maximum lifetime of a token.
 
 
 class EventsCall(msgspec.Struct, array_like=True, frozen=True):
@@ -133,13 +133,13 @@ class PrincipalName(msgspec.Struct, array_like=True, frozen=True):
     name: str = ""
 
 
-class PeopleCall(msgspec.Struct, array_like=True, frozen=True):
+class PrincipalsCall(msgspec.Struct, array_like=True, frozen=True):
     """A request to resolve principals to IDs."""
 
     named: tuple[PrincipalName, ...]
 
 
-class PeopleReply(msgspec.Struct, array_like=True, frozen=True):
+class PrincipalsReply(msgspec.Struct, array_like=True, frozen=True):
     """Principal IDs keyed by their text in the policy, omitting unknown principals."""
 
     ids: dict[str, tuple[str, ...]]

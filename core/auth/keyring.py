@@ -25,8 +25,8 @@ from core.real import make_directory, write_durably
 
 log = logging.getLogger("ringstack.keys")
 
-LOOK_EVERY_S = 0.5
-KEPT = 4  # The staged key, the primary and two secondaries.
+POLL_INTERVAL_S = 0.5
+KEYS_MAX = 4  # The staged key, the primary and two secondaries.
 
 
 class Keyring:
@@ -37,7 +37,7 @@ class Keyring:
         self.keys: dict[bytes, Key] = {}
         self.primary: Key | None = None
         self.generation = 0  # Number of times the keys were loaded.
-        self._seen: Stamp = ()
+        self._stamp: Stamp = ()
 
     def load(self) -> None:
         """Read all keys from the directory.
@@ -50,9 +50,9 @@ class Keyring:
         if not keys:
             raise Corrupt("NoKeys", f"there are no token keys in {self.directory}")
         self.primary = keys[max(keys)]
-        self.keys = {key.print: key for key in keys.values()}
+        self.keys = {key.fingerprint: key for key in keys.values()}
         self.generation += 1
-        self._seen = directory_stamp
+        self._stamp = directory_stamp
 
     def reload_if_changed(self) -> bool:
         """Reload the keys if the files have changed, and return True if they had.
@@ -60,7 +60,7 @@ class Keyring:
         Errors are the same as for `load`.
         """
         directory_stamp = stamp(self.directory)
-        changed = directory_stamp not in ((), self._seen)
+        changed = directory_stamp not in ((), self._stamp)
         if changed:
             self.load()
         return changed
@@ -69,7 +69,7 @@ class Keyring:
 async def follow(keyring: Keyring) -> None:
     """Poll the key files until cancelled, picking up rotations within a second."""
     while True:
-        await asyncio.sleep(LOOK_EVERY_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
         try:
             keyring.reload_if_changed()
         # A rotation is in progress or a file is damaged, so keep the current keys.
@@ -80,7 +80,7 @@ async def follow(keyring: Keyring) -> None:
             log.warning("the token keys could not be reloaded: %s", error)
 
 
-async def loaded(directory: Path, timeout_s: float) -> Keyring:
+async def load_when_ready(directory: Path, timeout_s: float) -> Keyring:
     """Load a keyring, waiting up to `timeout_s` for another process to create it.
 
     Raises:
@@ -114,7 +114,7 @@ def stamp(directory: Path) -> Stamp:
         return ()
 
 
-def numbered(directory: Path) -> dict[int, Path]:
+def key_paths(directory: Path) -> dict[int, Path]:
     """Return the paths of the key files by key number."""
     if not directory.is_dir():
         return {}
@@ -128,7 +128,7 @@ def read(directory: Path) -> dict[int, bytes]:
         Corrupt: A key is damaged or accessible to other users.
     """
     secrets = {}
-    for number, path in numbered(directory).items():
+    for number, path in key_paths(directory).items():
         try:
             if path.stat().st_mode & 0o077:
                 raise Corrupt("OpenKey", f"{path} is readable by other users: run chmod 600 on it")
@@ -148,7 +148,7 @@ def replace(directory: Path, secrets: Mapping[int, bytes]) -> None:
 
     The highest number is written first, so that a concurrent reader misses no key.
     """
-    old = numbered(directory)
+    old = key_paths(directory)
     for number in sorted(secrets, reverse=True):
         data = _encoded(secrets[number])
         if number not in old or old[number].read_bytes() != data:
@@ -172,11 +172,11 @@ def locked(directory: Path) -> Iterator[None]:
 def create(directory: Path, env: Env) -> None:
     """Create the first staged and primary keys, unless keys already exist."""
     with locked(directory):
-        if not numbered(directory):
+        if not key_paths(directory):
             replace(directory, {1: env.random_bytes(KEY_BYTES), 0: env.random_bytes(KEY_BYTES)})
 
 
-def rotate(directory: Path, env: Env, keep_count: int = KEPT) -> int:
+def rotate(directory: Path, env: Env, keep_count: int = KEYS_MAX) -> int:
     """Promote the staged key, stage a new one and delete the oldest surplus keys.
 
     Tokens encrypted with a deleted key are rejected from then on.

@@ -56,19 +56,19 @@ class Comparison(oslo.Check):
             pass
         if "%(" in self.match and expected == "None":
             return False
-        return _holds(creds, self.kind.split("."), expected)
+        return _matches_at_path(creds, self.kind.split("."), expected)
 
 
-def _holds(value: Any, path: list[str], expected: str) -> bool:
+def _matches_at_path(value: Any, path: list[str], expected: str) -> bool:
     """Return True if a value at a path in nested dicts and lists matches as a string."""
     if isinstance(value, list):
-        return any(_holds(item, path, expected) for item in value)
+        return any(_matches_at_path(item, path, expected) for item in value)
     if not path:
         return str(value) == expected
     return (
         isinstance(value, Mapping)
         and path[0] in value
-        and _holds(value[path[0]], path[1:], expected)
+        and _matches_at_path(value[path[0]], path[1:], expected)
     )
 
 
@@ -147,16 +147,16 @@ class Policy:
             log.error("the policy rule %s is not known, so access is denied", rule)
             return False
         return bool(
-            self._enforcer.enforce(rule, flat(target), identity.credentials(), do_raise=False)
+            self._enforcer.enforce(rule, flatten(target), identity.credentials(), do_raise=False)
         )
 
 
-def flat(target: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+def flatten(target: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     """Flatten nested dicts, so that `{"user": {"id": 1}}` becomes `{"user.id": 1}`."""
     flattened: dict[str, Any] = {}
     for name, value in target.items():
         if isinstance(value, Mapping):
-            flattened.update(flat(value, f"{prefix}{name}."))
+            flattened.update(flatten(value, f"{prefix}{name}."))
         else:
             flattened[prefix + name] = value
     return flattened

@@ -6,7 +6,7 @@ import base64
 from collections.abc import Callable
 
 
-def secret_word(random_bytes: Callable[[int], bytes], size: int) -> str:
+def random_secret(random_bytes: Callable[[int], bytes], size: int) -> str:
     """Return a URL-safe Base64 secret of `size` random bytes.
 
     It never starts with a dash, which would be parsed as an option after `--os-password`.

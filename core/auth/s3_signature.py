@@ -14,7 +14,7 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 ALGORITHM = "AWS4-HMAC-SHA256"
-SIGNED = "host;x-amz-content-sha256;x-amz-date"
+SIGNED_HEADERS = "host;x-amz-content-sha256;x-amz-date"
 # Query parameter that lets pages of this origin use the URL, regardless of the bucket's CORS rules.
 FOR_ORIGIN = "x-for-origin"
 
@@ -47,13 +47,13 @@ def headers_for(
     timestamp, scope = _scope_of(account, now_us)
     digest = hashlib.sha256(body).hexdigest()
     lines = f"host:{host}\nx-amz-content-sha256:{digest}\nx-amz-date:{timestamp}\n"
-    canonical = f"{method}\n{path}\n{query}\n{lines}\n{SIGNED}\n{digest}"
+    canonical = f"{method}\n{path}\n{query}\n{lines}\n{SIGNED_HEADERS}\n{digest}"
     signature = _sign(account, timestamp, scope, canonical)
     credential = f"Credential={account.access_key}/{scope}"
     return {
         "x-amz-content-sha256": digest,
         "x-amz-date": timestamp,
-        "Authorization": f"{ALGORITHM} {credential}, SignedHeaders={SIGNED}, Signature={signature}",
+        "Authorization": f"{ALGORITHM} {credential}, SignedHeaders={SIGNED_HEADERS}, Signature={signature}",
     }
 
 

@@ -11,7 +11,7 @@ import msgspec
 
 from core.auth.identity import Identity
 from core.auth.keyring import Keyring
-from core.auth.token import NONCE_BYTES, audit_text, seal
+from core.auth.token import NONCE_BYTES, audit_text, encrypt_identity
 from core.env import Env
 from core.errors import Unavailable
 
@@ -22,8 +22,8 @@ MACHINE_ID = (
     "ringstack-machine"
 )
 ROLES = ("service", "admin", "manager", "member", "reader", "ResellerAdmin")
-LASTS_US = 600_000_000
-RENEWED_US = 300_000_000
+LIFETIME_US = 600_000_000
+RENEW_AFTER_US = 300_000_000
 
 
 SERVICE = Identity(
@@ -83,22 +83,22 @@ class ServiceIdentity:
         """
         now_us = self._env.wall_us()
         ahead_us = self._renew_us - now_us
-        if 0 < ahead_us <= RENEWED_US and self._generation == self._keyring.generation:
+        if 0 < ahead_us <= RENEW_AFTER_US and self._generation == self._keyring.generation:
             return self._token
-        self._token = self._sealed(SERVICE, now_us)
-        self._renew_us = now_us + RENEWED_US
+        self._token = self._issue(SERVICE, now_us)
+        self._renew_us = now_us + RENEW_AFTER_US
         self._generation = self._keyring.generation
         return self._token
 
-    def sealed(self, identity: Identity, lifetime_us: int = LASTS_US) -> str:
+    def issue(self, identity: Identity, lifetime_us: int = LIFETIME_US) -> str:
         """Issue a token for `identity` that is valid from now for `lifetime_us`.
 
         Raises:
             Unavailable: There are no token keys yet.
         """
-        return self._sealed(identity, self._env.wall_us(), lifetime_us)
+        return self._issue(identity, self._env.wall_us(), lifetime_us)
 
-    def _sealed(self, identity: Identity, now_us: int, lifetime_us: int = LASTS_US) -> str:
+    def _issue(self, identity: Identity, now_us: int, lifetime_us: int = LIFETIME_US) -> str:
         key = self._keyring.primary
         if key is None:
             raise Unavailable("NoKeys", "there are no token keys yet")
@@ -109,4 +109,4 @@ class ServiceIdentity:
             expires_us=now_us + lifetime_us,
             audit_ids=(audit_text(self._env.random_bytes(16)),),
         )
-        return seal(key, self._env.random_bytes(NONCE_BYTES), token)
+        return encrypt_identity(key, self._env.random_bytes(NONCE_BYTES), token)

@@ -22,7 +22,7 @@ from core.errors import Refused
 
 PREFIX = "rs1."
 KEY_BYTES = 32
-PRINT_BYTES = 4
+FINGERPRINT_BYTES = 4
 NONCE_BYTES = 12
 UUID_BYTES = 16
 TOKEN_CHARS_MAX = 4096
@@ -48,14 +48,14 @@ _METHOD_BITS = {name: 1 << number for number, name in enumerate(METHODS)}
 class Key(NamedTuple):
     """A token encryption key and the fingerprint by which tokens refer to it."""
 
-    print: bytes
+    fingerprint: bytes
     cipher: AESGCM
 
 
 def key_of(secret: bytes) -> Key:
     """Return the key for a secret of 32 random bytes."""
     assert len(secret) == KEY_BYTES
-    return Key(hashlib.sha256(b"print" + secret).digest()[:PRINT_BYTES], AESGCM(secret))
+    return Key(hashlib.sha256(b"print" + secret).digest()[:FINGERPRINT_BYTES], AESGCM(secret))
 
 
 class _Payload(msgspec.Struct, array_like=True, frozen=True):
@@ -106,7 +106,7 @@ def _audit(text: str) -> bytes:
     return base64.urlsafe_b64decode(text + "==")
 
 
-def seal(key: Key, nonce: bytes, identity: Identity, prefix: str = PREFIX) -> str:
+def encrypt_identity(key: Key, nonce: bytes, identity: Identity, prefix: str = PREFIX) -> str:
     """Encrypt an identity into a token; the 12-byte `nonce` must never be reused.
 
     The prefix is authenticated, so one kind of token cannot be used as another.
@@ -144,12 +144,14 @@ def seal(key: Key, nonce: bytes, identity: Identity, prefix: str = PREFIX) -> st
         _pack(identity.trustor_id) if identity.trustor_id else b"",
     )
     encrypted = (
-        key.print + nonce + key.cipher.encrypt(nonce, _encoder.encode(payload), prefix.encode())
+        key.fingerprint
+        + nonce
+        + key.cipher.encrypt(nonce, _encoder.encode(payload), prefix.encode())
     )
     return prefix + base64.urlsafe_b64encode(encrypted).decode().rstrip("=")
 
 
-def unseal(keys: Mapping[bytes, Key], token: str, prefix: str = PREFIX) -> Identity:
+def decrypt_identity(keys: Mapping[bytes, Key], token: str, prefix: str = PREFIX) -> Identity:
     """Decrypt a token and return its identity, without checking expiry or revocation.
 
     Raises:
@@ -164,13 +166,13 @@ def unseal(keys: Mapping[bytes, Key], token: str, prefix: str = PREFIX) -> Ident
         raise Refused("BadToken", "the token is not base64") from None
     if base64.urlsafe_b64encode(encrypted).decode().rstrip("=") != text:
         raise Refused("BadToken", "the token is not in its canonical form")
-    key = keys.get(encrypted[:PRINT_BYTES])
+    key = keys.get(encrypted[:FINGERPRINT_BYTES])
     if key is None:
         raise Refused("UnknownKey", "the token's key is not known")
-    nonce = encrypted[PRINT_BYTES : PRINT_BYTES + NONCE_BYTES]
+    nonce = encrypted[FINGERPRINT_BYTES : FINGERPRINT_BYTES + NONCE_BYTES]
     try:
         payload = _decoder.decode(
-            key.cipher.decrypt(nonce, encrypted[PRINT_BYTES + NONCE_BYTES :], prefix.encode())
+            key.cipher.decrypt(nonce, encrypted[FINGERPRINT_BYTES + NONCE_BYTES :], prefix.encode())
         )
     except (InvalidTag, ValueError, msgspec.DecodeError):
         raise Refused("BadToken", "the token failed verification") from None

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from typing import Generic, Protocol, TypeVar
 
 # Evict this fraction (1 in N) of the limit per search, because searching is slow.
-AT_ONCE = 100
+EVICTION_DIVISOR = 100
 PAUSE_S = 0.1  # Pause after a search that found nothing to evict.
 # Length of the IPv6 prefix that always belongs to a single customer (RFC 6177).
 SITE_PREFIX = 64
@@ -28,7 +28,7 @@ def has_share(own_count: int, used_count: int, limit: int) -> bool:
     return own_count < limit - used_count
 
 
-class Visitor(Protocol):
+class AdmittedConnection(Protocol):
     """A connection as seen by admission control."""
 
     @property
@@ -45,7 +45,7 @@ class Visitor(Protocol):
         ...
 
 
-V = TypeVar("V", bound=Visitor)
+V = TypeVar("V", bound=AdmittedConnection)
 
 
 def origin_of(address: str) -> str:
@@ -65,17 +65,17 @@ class Admission(Generic[V]):
     """The set of a server's connections, limited to `most`."""
 
     def __init__(self, limit: int) -> None:
-        self._most = limit
+        self._limit = limit
         self._count = 0
-        self._held: dict[str, set[V]] = {}
-        self._vain_until = 0.0
-        self._vain_held = 0
+        self._connections: dict[str, set[V]] = {}
+        self._no_eviction_until = 0.0
+        self._no_eviction_count = 0
 
     def __len__(self) -> int:
         return self._count
 
     def __iter__(self) -> Iterator[V]:
-        for connections in self._held.values():
+        for connections in self._connections.values():
             yield from connections
 
     def admit(self, connection: V, now: float) -> bool:
@@ -83,9 +83,9 @@ class Admission(Generic[V]):
 
         The connection is counted until it is discarded, even if it was rejected.
         """
-        self._held.setdefault(connection.origin, set()).add(connection)
+        self._connections.setdefault(connection.origin, set()).add(connection)
         self._count += 1
-        if len(self._held[connection.origin]) <= self._most - self._count:
+        if len(self._connections[connection.origin]) <= self._limit - self._count:
             return True
         evicted = self._select_evictions(connection, now)
         for other in evicted:
@@ -95,19 +95,19 @@ class Admission(Generic[V]):
 
     def discard(self, connection: V) -> None:
         """Stop counting a connection, if it is still counted."""
-        connections = self._held.get(connection.origin, set())
+        connections = self._connections.get(connection.origin, set())
         if connection in connections:
             connections.remove(connection)
             self._count -= 1
             if not connections:
-                del self._held[connection.origin]
+                del self._connections[connection.origin]
 
     def _select_evictions(self, newcomer: V, now: float) -> list[V]:
-        newcomer_count = len(self._held[newcomer.origin])
-        if now < self._vain_until and newcomer_count >= self._vain_held:
+        newcomer_count = len(self._connections[newcomer.origin])
+        if now < self._no_eviction_until and newcomer_count >= self._no_eviction_count:
             return []
         largest_count, waiting = 0, list[tuple[float, V]]()
-        for connections in self._held.values():
+        for connections in self._connections.values():
             if len(connections) < max(newcomer_count, largest_count):
                 continue
             evictable = [
@@ -119,6 +119,6 @@ class Admission(Generic[V]):
                 largest_count, waiting = len(connections), []
             waiting += evictable
         if not waiting:
-            self._vain_until, self._vain_held = now + PAUSE_S, newcomer_count
+            self._no_eviction_until, self._no_eviction_count = now + PAUSE_S, newcomer_count
         waiting.sort(key=lambda pair: pair[0])
-        return [connection for _, connection in waiting[: max(1, self._most // AT_ONCE)]]
+        return [connection for _, connection in waiting[: max(1, self._limit // EVICTION_DIVISOR)]]

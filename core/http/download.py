@@ -16,7 +16,7 @@ from urllib.parse import urljoin
 
 from core.errors import Unavailable
 from core.http.external_client import GuardedClient, chunks_of
-from core.http.ssrf import ParsedUrl, parse_url, refused
+from core.http.ssrf import ParsedUrl, bad_url, parse_url
 from core.limits import BODY_BYTES_PER_S_MIN, BODY_GRACE_S
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
@@ -34,7 +34,7 @@ class Fetcher:
     """A downloader that connects only to allowed addresses."""
 
     def __init__(self, client: GuardedClient) -> None:
-        self._outside = client
+        self._client = client
 
     @contextlib.asynccontextmanager
     async def open(self, url: str) -> AsyncIterator[Download]:
@@ -46,9 +46,9 @@ class Fetcher:
         """
         parsed_url = parse_url(url)
         for _ in range(REDIRECT_COUNT_MAX + 1):
-            async with self._outside.ask("GET", parsed_url, {}) as response:
+            async with self._client.request("GET", parsed_url, {}) as response:
                 if response.status in REDIRECTS:
-                    parsed_url = _next(parsed_url, response.headers.get("Location", ""))
+                    parsed_url = _redirect_target(parsed_url, response.headers.get("Location", ""))
                     continue
                 if response.status != 200:
                     raise Unavailable("BadAnswer", f"the server returned status {response.status}")
@@ -58,12 +58,12 @@ class Fetcher:
                         "the server compressed the response although identity encoding was "
                         "requested",
                     )
-                yield Download(response.content_length, _paced(chunks_of(response)))
+                yield Download(response.content_length, _with_minimum_rate(chunks_of(response)))
                 return
-        raise refused("there are too many redirects")
+        raise bad_url("there are too many redirects")
 
 
-async def _paced(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def _with_minimum_rate(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     """Enforce a minimum transfer rate, so that a slow server cannot hold an import slot."""
     clock, received = asyncio.get_running_loop().time, 0
     end = clock() + BODY_GRACE_S
@@ -74,12 +74,12 @@ async def _paced(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         yield chunk
 
 
-def _next(parsed_url: ParsedUrl, location: str) -> ParsedUrl:
+def _redirect_target(parsed_url: ParsedUrl, location: str) -> ParsedUrl:
     base = f"{parsed_url.scheme}://{parsed_url.authority}{parsed_url.target}"
     try:
         redirect = parse_url(urljoin(base, location))
     except ValueError:
-        raise refused("a redirect has an invalid location") from None
+        raise bad_url("a redirect has an invalid location") from None
     if parsed_url.tls and not redirect.tls:
-        raise refused("a redirect leads from https to http")
+        raise bad_url("a redirect leads from https to http")
     return redirect

@@ -128,11 +128,11 @@ def _proxy_for(url: str) -> str | None:
 class ExternalClient:
     """A client for paths below a base URL configured by the operator.
 
-    With `by_proxy`, it uses the proxy named in the environment.
+    With `use_proxy`, it uses the proxy named in the environment.
     """
 
-    def __init__(self, base: str = "", *, by_proxy: bool = False) -> None:
-        self._base, self._by_proxy = base, by_proxy
+    def __init__(self, base: str = "", *, use_proxy: bool = False) -> None:
+        self._base, self._use_proxy = base, use_proxy
 
     async def call(
         self,
@@ -152,7 +152,7 @@ class ExternalClient:
         url, received = self._base + path, bytearray()
         # Send the host exactly as it was signed.
         headers = {"Host": urlsplit(url).netloc.rpartition("@")[2], **headers}
-        proxy = _proxy_for(url) if self._by_proxy else None
+        proxy = _proxy_for(url) if self._use_proxy else None
         try:
             async with (
                 Span(f"{method} {path.partition('?')[0]}", self._base or "outside"),
@@ -177,8 +177,12 @@ class GuardedClient:
         self._ports = ports
 
     @contextlib.asynccontextmanager
-    async def ask(
-        self, method: str, parsed_url: ParsedUrl, headers: Mapping[str, str], body: bytes | None = None
+    async def request(
+        self,
+        method: str,
+        parsed_url: ParsedUrl,
+        headers: Mapping[str, str],
+        body: bytes | None = None,
     ) -> AsyncIterator[ClientResponse]:
         """Send a request and yield the response before its body is read.
 

@@ -13,15 +13,15 @@ from aiohttp.client_proto import ResponseHandler
 
 
 class Connector(aiohttp.TCPConnector):
-    """A TCP connector whose connections use the `_Careful` protocol."""
+    """A TCP connector whose connections use the `_TruncationAwareHandler` protocol."""
 
     def __init__(self) -> None:
         super().__init__()
-        handler_type: type[ResponseHandler] = _Careful
+        handler_type: type[ResponseHandler] = _TruncationAwareHandler
         self._factory = partial(handler_type, loop=self._loop)
 
 
-class _Careful(ResponseHandler):
+class _TruncationAwareHandler(ResponseHandler):
     _ended = False  # The server closed the connection cleanly.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -37,7 +37,7 @@ from core.http.tls_transport import HANDSHAKE, TlsTransport
 log = logging.getLogger("ringstack.http")
 
 # Limit on the bytes that a parser may buffer for an unfinished header line or trailer.
-BARREN_BYTES_MAX = limits.URL_BYTES_MAX + limits.HEADER_BYTES_MAX + 512 * limits.KIB
+OVERHEAD_BYTES_MAX = limits.URL_BYTES_MAX + limits.HEADER_BYTES_MAX + 512 * limits.KIB
 NOT_ASCII = re.compile(rb"[\x80-\xff]")
 REQUEST_LINE = re.compile(rb"[A-Z]+ (/|http)")
 # llhttp accepts any number of leading zeros in a length, but `int` does not.
@@ -46,7 +46,7 @@ REASONS = {status.value: status.phrase for status in HTTPStatus}
 SWEEP_S = 1.0
 BODYLESS = frozenset({204, 304})
 # The safe methods of RFC 9110, section 9.2.1.
-READING = frozenset({"GET", "HEAD", "OPTIONS"})
+SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 Handler = Callable[[Request], Awaitable[Response]]
@@ -60,18 +60,18 @@ class Connection(asyncio.Protocol, ABC):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._task: asyncio.Task[object] | None = None
-        self._at_work: Request | None = None  # The request that the task is handling.
+        self._current_request: Request | None = None  # The request that the task is handling.
         # Loop time at which an inactive client is disconnected; 0 means none.
         self._deadline = 0.0
-        self._body_from = 0.0  # Loop time from which the client could send the body.
+        self._body_start = 0.0  # Loop time from which the client could send the body.
         self._body_bytes = 0
         self._lost = self._closing = self._ended = False
         self._peer = self.origin = ""
         self._tls: TlsTransport | None = None
-        self._begun = False  # Some data has been received.
+        self._received_data = False  # Some data has been received.
 
     @abstractmethod
-    def _take(self, data: bytes) -> None:
+    def _feed(self, data: bytes) -> None:
         """Process decrypted bytes from the client."""
 
     @abstractmethod
@@ -91,11 +91,11 @@ class Connection(asyncio.Protocol, ABC):
             self.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Cancel a read-only request; a mutating one stays counted until `_rest` runs."""
+        """Cancel a read-only request; a mutating one stays counted until `_clear_request` runs."""
         del exc
         self._closing = self._lost = True
         self._disarm()
-        if self._changes:
+        if self._is_mutating:
             return
         if self._task is not None:
             # A task cancelled before it starts runs no cleanup, so the connection is discarded
@@ -109,11 +109,11 @@ class Connection(asyncio.Protocol, ABC):
             return
         # Accept TLS only at the first byte. Otherwise an attacker could inject a plaintext request
         # whose response the client would take as its own.
-        if self._tls is not None or (not self._begun and data[0] == HANDSHAKE):
+        if self._tls is not None or (not self._received_data and data[0] == HANDSHAKE):
             data = self._decrypt(data)
-        self._begun = True
+        self._received_data = True
         if data:
-            self._take(data)
+            self._feed(data)
         if (
             self._tls is not None
             and self._tls.ended
@@ -138,7 +138,7 @@ class Connection(asyncio.Protocol, ABC):
             return b""
         return data
 
-    def _introduce(self, request: Request) -> None:
+    def _set_peer(self, request: Request) -> None:
         """Set a request's peer address, scheme and TLS version."""
         request.peer = self._peer
         if self._tls is not None:
@@ -151,16 +151,18 @@ class Connection(asyncio.Protocol, ABC):
             return self._server.handler
         is_local = self._peer == _address_of(self._transport.get_extra_info("sockname"))
         allowed = is_local or self._server.proxies.trusts(self._peer)
-        return self._server.handler if allowed else _lead_to_https
+        return self._server.handler if allowed else _redirect_to_https
 
     @property
-    def _changes(self) -> bool:
+    def _is_mutating(self) -> bool:
         """True if the current request may change state and so must run to completion."""
-        return self._at_work is not None and self._at_work.method not in READING
+        return (
+            self._current_request is not None and self._current_request.method not in SAFE_METHODS
+        )
 
-    def _rest(self) -> None:
+    def _clear_request(self) -> None:
         """Clear the current request after it has finished."""
-        self._task = self._at_work = None
+        self._task = self._current_request = None
         if self._lost:
             self._server.connections.discard(self)
 
@@ -181,7 +183,7 @@ class Connection(asyncio.Protocol, ABC):
         if self._awaited_body() is None:
             return math.inf
         return (
-            self._body_from + limits.BODY_GRACE_S + self._body_bytes / limits.BODY_BYTES_PER_S_MIN
+            self._body_start + limits.BODY_GRACE_S + self._body_bytes / limits.BODY_BYTES_PER_S_MIN
         )
 
     def sweep(self, now: float) -> None:
@@ -233,7 +235,7 @@ class Listener(ABC):
         self.handler = handler
         self.tls = tls
         self.proxies = proxies or TrustedProxies()
-        limit = most_connections() if connections_max is None else connections_max
+        limit = connection_limit() if connections_max is None else connections_max
         self.connections: Admission[Connection] = Admission(limit)
         self.draining = False
         self._servers: list[asyncio.Server] = []
@@ -296,7 +298,7 @@ def _address_of(end: object) -> str:
     return str(end[0]).removeprefix("::ffff:") if "." in end[0] else str(end[0])
 
 
-def most_connections() -> int:
+def connection_limit() -> int:
     """Return the connection limit, reserving some file descriptors for other uses."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if files == resource.RLIM_INFINITY:
@@ -319,7 +321,7 @@ def raw_error_response(status: int, message: str) -> bytes:
     )
 
 
-def fault_of_framing(request: Request) -> tuple[int, str] | None:
+def framing_error(request: Request) -> tuple[int, str] | None:
     """Return the status and reason for rejecting a request's headers, or None.
 
     This catches CONNECT, and violations of RFC 9112 (sections 3.2 and 6) that llhttp accepts.
@@ -350,7 +352,7 @@ def report_failure(request: Request, error: BaseException) -> None:
         log.error("request handler failed", exc_info=error)
 
 
-async def _lead_to_https(request: Request) -> Response:
+async def _redirect_to_https(request: Request) -> Response:
     """Redirect a plain HTTP request to HTTPS."""
     target = f"{request.path}?{request.query}" if request.query else request.path
     location = request.site.replace("http:", "https:", 1) + target

@@ -49,8 +49,8 @@ class Body:
         "_waiter",
         "buffered",
         "complete",
+        "consumed_bytes",
         "length",
-        "taken",
     )
 
     def __init__(self, connection: Flow | None, length: int | None) -> None:
@@ -59,7 +59,7 @@ class Body:
         self._waiter: asyncio.Future[None] | None = None
         self._error: BodyTruncated | None = None
         self.buffered = 0
-        self.taken = 0  # Bytes consumed by the reader.
+        self.consumed_bytes = 0  # Bytes consumed by the reader.
         self.complete = False
         self.length = length  # Content-Length in bytes, or None if chunked.
 
@@ -86,7 +86,7 @@ class Body:
                 self._waiter = None
         chunk = self._chunks.popleft()
         self.buffered -= len(chunk)
-        self.taken += len(chunk)
+        self.consumed_bytes += len(chunk)
         if self._connection is not None and self.buffered < limits.BODY_BUFFER_LOW_BYTES:
             self._connection.resume_input()
         return chunk

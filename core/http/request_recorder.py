@@ -21,7 +21,7 @@ class RequestRecorder:
         self._metrics = metrics
         self._access = access
 
-    async def answer(self, api: str, handler: Handler, request: Request) -> Response:
+    async def handle(self, api: str, handler: Handler, request: Request) -> Response:
         """Run a handler and record the request under the name `api`.
 
         A request made while handling another becomes a span in the outer request's trace.
@@ -39,7 +39,7 @@ class RequestRecorder:
             finally:
                 trace.is_over = True
                 TRACE.reset(token)
-        seconds = loop.time() - start_s - trace.rested_s
+        seconds = loop.time() - start_s - trace.long_poll_s
         self._metrics.request(api, request.method, response.status, seconds)
         request_id = str(request.context.get("id", ""))
         took = response.status, int(seconds * 1e6), request.peer

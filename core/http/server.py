@@ -28,16 +28,16 @@ import httptools
 from core import limits
 from core.errors import Refused
 from core.http.listener import (
-    BARREN_BYTES_MAX,
     BODYLESS,
     CONTINUE,
+    OVERHEAD_BYTES_MAX,
     REASONS,
     Connection,
     Handler,
     Listener,
     ascii_request_line,
     close_body,
-    fault_of_framing,
+    framing_error,
     raw_error_response,
     reason,
     report_failure,
@@ -100,17 +100,17 @@ class HttpConnection(Connection):
         self._reading = True
         self._writable = asyncio.Event()
         self._writable.set()
-        self._continue_wanted: Request | None = None
+        self._expects_continue: Request | None = None
         self._paused_at = 0.0
-        self._between = True  # The next byte starts a new request.
+        self._between_requests = True  # The next byte starts a new request.
         # The next headers are synthetic, not from the client; see `_parse`.
-        self._head_known = False
+        self._synthetic_head = False
         self._lingering = False
-        self._lingered = 0
-        self._barren = (
+        self._lingered_bytes = 0
+        self._overhead_bytes = (
             0  # Bytes received since the parser last produced complete headers or body data.
         )
-        self._refusal: tuple[int, str] | None = None
+        self._parse_error: tuple[int, str] | None = None
 
     # -- transport callbacks -------------------------------------------------------------------
 
@@ -125,27 +125,27 @@ class HttpConnection(Connection):
     def data_received(self, data: bytes) -> None:
         """Parse received data, or discard it during a lingering close."""
         if self._lingering:
-            self._lingered += len(data)
-            if self._lingered > limits.LINGER_BYTES_MAX and self._transport is not None:
+            self._lingered_bytes += len(data)
+            if self._lingered_bytes > limits.LINGER_BYTES_MAX and self._transport is not None:
                 self._transport.abort()
-        elif self._refusal is None:
+        elif self._parse_error is None:
             super().data_received(data)
 
-    def _take(self, data: bytes) -> None:
+    def _feed(self, data: bytes) -> None:
         """Feed the parser; a parse error ends the connection with a 400 response."""
-        if self._between and not data.isascii():
+        if self._between_requests and not data.isascii():
             data = ascii_request_line(data)
         try:
             self._parse(data)
         except httptools.HttpParserInvalidMethodError:
-            self._refuse(405, "the method is not known")
+            self._reject_unparseable(405, "the method is not known")
         except httptools.HttpParserError as error:
             # A parser callback sets this when it rejects the request itself.
-            parse_error: tuple[int, str] | None = self._refusal
-            self._refuse(*(parse_error or (400, f"malformed request: {error}")))
-        self._barren += len(data)
-        if self._barren > BARREN_BYTES_MAX and self._refusal is None:
-            self._refuse(431, "the request headers are too large")
+            parse_error: tuple[int, str] | None = self._parse_error
+            self._reject_unparseable(*(parse_error or (400, f"malformed request: {error}")))
+        self._overhead_bytes += len(data)
+        if self._overhead_bytes > OVERHEAD_BYTES_MAX and self._parse_error is None:
+            self._reject_unparseable(431, "the request headers are too large")
         if self._must_pause():
             self._pause()
 
@@ -172,7 +172,7 @@ class HttpConnection(Connection):
                 b"Transfer-Encoding: chunked" if length is None else b"Content-Length: %d" % length
             )
             self._parser = httptools.HttpRequestParser(self)
-            self._head_known = True
+            self._synthetic_head = True
             self._parser.feed_data(b"POST / HTTP/1.1\r\n%s\r\n\r\n" % framing)
 
     def eof_received(self) -> bool:
@@ -194,7 +194,7 @@ class HttpConnection(Connection):
 
     def on_message_begin(self) -> None:
         """Reset the state for a new request."""
-        self._between = False
+        self._between_requests = False
         self._url = b""
         self._headers = {}
         self._header_bytes = 0
@@ -227,11 +227,11 @@ class HttpConnection(Connection):
 
     def on_headers_complete(self) -> None:
         """Build the request and queue it for the handler."""
-        if self._head_known:
-            self._head_known = False
+        if self._synthetic_head:
+            self._synthetic_head = False
             return
         headers = self._headers
-        self._barren = 0
+        self._overhead_bytes = 0
         path, _, query = self._url.partition(b"?")
         if not path.startswith(b"/"):
             path = _path_of_absolute(path)
@@ -241,38 +241,38 @@ class HttpConnection(Connection):
         request.version = self._parser.get_http_version()
         # Trailers are parsed and discarded, never merged with the headers.
         self._headers = {}
-        if (fault := fault_of_framing(request)) is not None:
+        if (fault := framing_error(request)) is not None:
             self._reject(*fault)
         chunked = b"transfer-encoding" in headers
         size = None if chunked else int(headers.get(b"content-length", b"0"))
         request.keep_alive = self._parser.should_keep_alive()
-        self._introduce(request)
+        self._set_peer(request)
         request.body = Body(self, size)
         self._incoming = request
-        self._body_from, self._body_bytes = self._loop.time(), 0
+        self._body_start, self._body_bytes = self._loop.time(), 0
         self._queue.append(request)
         if headers.get(b"expect", b"").lower() == b"100-continue":
-            self._continue_wanted = request
+            self._expects_continue = request
         self._start_next()
 
     def on_body(self, body: bytes) -> None:
         """Deliver a chunk to the request body."""
         request = self._incoming
-        self._barren = 0
+        self._overhead_bytes = 0
         self._body_bytes += len(body)
         if request is not None:
-            if self._continue_wanted is request:
-                self._continue_wanted = None  # The client did not wait for `100 Continue`.
+            if self._expects_continue is request:
+                self._expects_continue = None  # The client did not wait for `100 Continue`.
             request.body.feed(body)
 
     def on_message_complete(self) -> None:
         """Finish the body, unless the parser stopped at an upgrade offer (see `_parse`)."""
         if self._parser.should_upgrade():
             return
-        self._between = True
+        self._between_requests = True
         if self._incoming is not None:
-            if self._continue_wanted is self._incoming:
-                self._continue_wanted = None  # An empty body needs no `100 Continue`.
+            if self._expects_continue is self._incoming:
+                self._expects_continue = None  # An empty body needs no `100 Continue`.
             self._incoming.body.finish()
             self._incoming = None
 
@@ -280,9 +280,9 @@ class HttpConnection(Connection):
 
     def want_body(self) -> None:
         """Resume input for the handler, sending `100 Continue` if the client expects it."""
-        if self._continue_wanted is not None and self._transport is not None:
-            self._continue_wanted = None
-            self._body_from = self._loop.time()
+        if self._expects_continue is not None and self._transport is not None:
+            self._expects_continue = None
+            self._body_start = self._loop.time()
             self._transport.write(CONTINUE)
         self.resume_input()
 
@@ -291,12 +291,12 @@ class HttpConnection(Connection):
         if not self._reading and not self._closing and not self._must_pause():
             assert self._transport is not None
             self._reading = True
-            self._body_from += self._loop.time() - self._paused_at
+            self._body_start += self._loop.time() - self._paused_at
             self._transport.resume_reading()
 
     def _awaited_body(self) -> Body | None:
         incoming = self._incoming
-        if incoming is None or self._continue_wanted is incoming or not self._reading:
+        if incoming is None or self._expects_continue is incoming or not self._reading:
             return None
         return incoming.body
 
@@ -321,8 +321,8 @@ class HttpConnection(Connection):
     def _start_next(self) -> None:
         if self._task is None and self._queue and not self._closing:
             self._disarm()
-            self._at_work = self._queue.popleft()
-            self._task = self._loop.create_task(self._serve(self._at_work))
+            self._current_request = self._queue.popleft()
+            self._task = self._loop.create_task(self._serve(self._current_request))
 
     async def _serve(self, request: Request) -> None:
         keep = False
@@ -335,10 +335,10 @@ class HttpConnection(Connection):
             report_failure(request, error)
             keep = False
         finally:
-            self._rest()
-            self._after(keep=keep)
+            self._clear_request()
+            self._finish_request(keep=keep)
 
-    def _after(self, *, keep: bool) -> None:
+    def _finish_request(self, *, keep: bool) -> None:
         if self._closing:
             return
         if not keep or self._server.draining or (self._ended and not self._queue):
@@ -348,8 +348,8 @@ class HttpConnection(Connection):
                 self.close()
             return
         # A malformed request followed a response that kept the connection open.
-        if self._refusal is not None:
-            self._refuse(*self._refusal)
+        if self._parse_error is not None:
+            self._reject_unparseable(*self._parse_error)
             return
         self._arm(limits.IDLE_TIMEOUT_S)
         self._start_next()
@@ -360,8 +360,8 @@ class HttpConnection(Connection):
         body = request.body
         if body.complete and not body.buffered:
             return True
-        if self._continue_wanted is request:
-            self._continue_wanted = None
+        if self._expects_continue is request:
+            self._expects_continue = None
             return False
         left = limits.BODY_DRAIN_BYTES_MAX
         if (body.length or 0) > left:
@@ -374,7 +374,7 @@ class HttpConnection(Connection):
 
     async def _respond(self, request: Request, response: Response) -> bool:
         if self._closing or self._transport is None:
-            if self._changes and not isinstance(response.body, bytes):
+            if self._is_mutating and not isinstance(response.body, bytes):
                 # Producing the response may perform the change.
                 async for _ in response.body:
                     pass
@@ -384,8 +384,8 @@ class HttpConnection(Connection):
         keep = request.keep_alive and not self._server.draining
         unread = request.body
         if (
-            self._continue_wanted is request
-            or self._refusal is not None
+            self._expects_continue is request
+            or self._parse_error is not None
             or (not unread.complete and (unread.length or 0) > limits.BODY_DRAIN_BYTES_MAX)
         ):
             keep = False
@@ -426,7 +426,7 @@ class HttpConnection(Connection):
         assert transport is not None
         try:
             async for chunk in body:
-                if self._closing and not self._changes:
+                if self._closing and not self._is_mutating:
                     return False
                 if self._closing or not chunk:
                     continue
@@ -462,12 +462,12 @@ class HttpConnection(Connection):
 
     def _reject(self, status: int, message: str) -> None:
         """Reject a request from a parser callback, raising an error to stop the parser."""
-        self._refusal = (status, message)
+        self._parse_error = (status, message)
         raise ValueError(message)
 
-    def _refuse(self, status: int, message: str) -> None:
+    def _reject_unparseable(self, status: int, message: str) -> None:
         """Respond to an unparseable request and close, letting a running handler finish."""
-        self._refusal = (status, message)
+        self._parse_error = (status, message)
         if self._incoming is not None:
             self._incoming.body.fail(message)
             self._incoming = None

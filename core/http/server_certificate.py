@@ -39,7 +39,7 @@ class ServerCertificate:
 
     def __init__(self, certificate: Path, key: Path) -> None:
         self._files = (certificate, key)
-        self._stamp = self._look()
+        self._stamp = self._file_stamp()
         try:
             self.context = self._newest = self._load()
         except (OSError, ValueError) as error:
@@ -47,14 +47,14 @@ class ServerCertificate:
                 "BadCertificate",
                 f"{certificate} and {key} are no certificate with its key: {error}",
             ) from None
-        self.context.sni_callback = self._choose
+        self.context.sni_callback = self._select_context
 
-    def _choose(
+    def _select_context(
         self, connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, context: ssl.SSLContext
     ) -> None:
         """Switch to the newest certificate; this runs in every handshake, even without SNI."""
         del name, context
-        stamp = self._look()
+        stamp = self._file_stamp()
         if stamp != self._stamp:
             self._stamp = stamp
             try:
@@ -68,7 +68,7 @@ class ServerCertificate:
         if self._newest is not self.context:
             connection.context = self._newest
 
-    def _look(self) -> Stamp:
+    def _file_stamp(self) -> Stamp:
         try:
             stats = [path.stat() for path in self._files]
         except OSError:

@@ -52,22 +52,22 @@ class ParsedUrl(NamedTuple):
 def parse_url(url: str) -> ParsedUrl:
     """Parse and validate an HTTP or HTTPS URL, or raise Refused("BadUrl")."""
     if len(url) > URL_CHARS_MAX or not all("!" <= char <= "~" for char in url):
-        raise refused("the URL is too long or contains characters that must be escaped")
+        raise bad_url("the URL is too long or contains characters that must be escaped")
     try:
         parts = urlsplit(url)
         port = parts.port
     except ValueError:
-        raise refused("the URL is malformed") from None
+        raise bad_url("the URL is malformed") from None
     scheme = parts.scheme.lower()
     if scheme not in PORTS:
-        raise refused("only http and https URLs are supported")
+        raise bad_url("only http and https URLs are supported")
     if not parts.hostname or "@" in parts.netloc or "%" in parts.netloc:
-        raise refused("the URL must have a plain host name and no credentials")
+        raise bad_url("the URL must have a plain host name and no credentials")
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     return ParsedUrl(scheme, parts.hostname, port or PORTS[scheme], target)
 
 
-def refused(message: str) -> Refused:
+def bad_url(message: str) -> Refused:
     """Return the error for an invalid or forbidden URL."""
     return Refused("BadUrl", message)
 
@@ -98,9 +98,9 @@ def check(address: Address, port: int, allow: Iterable[Network], ports: Containe
     if any(address.version == network.version and address in network for network in allow):
         return
     if any(not _public(candidate) for candidate in {address, *embedded(address)}):
-        raise refused(f"the address {address} is not public")
+        raise bad_url(f"the address {address} is not public")
     if port not in PORTS.values() and port not in ports:
-        raise refused(f"the port {port} is not allowed")
+        raise bad_url(f"the port {port} is not allowed")
 
 
 def _public(address: Address) -> bool:

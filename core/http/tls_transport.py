@@ -23,7 +23,7 @@ RECORD_BYTES_MAX = 16 << 10  # Maximum plaintext per record.
 PIECE_BYTES = 64 << 10
 # Limit on records without data, each of which can cost 0.2 ms. A handshake needs ten, and a key
 # update one per many gigabytes.
-SILENT_RECORDS_MAX = 1000
+EMPTY_RECORDS_MAX = 1000
 
 
 class TlsTransport(asyncio.Transport):
@@ -31,11 +31,11 @@ class TlsTransport(asyncio.Transport):
 
     def __init__(self, transport: asyncio.Transport, context: ssl.SSLContext) -> None:
         super().__init__()
-        self._below = transport
-        self._coming, self._leaving = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._coming, self._leaving, server_side=True)
-        self._rest = b""  # An incomplete record.
-        self._silent = 0  # Count of records without application data.
+        self._transport = transport
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._partial_record = b""  # An incomplete record.
+        self._empty_records = 0  # Count of records without application data.
         self._ready = False
         self.ended = False  # The client has sent close_notify.
 
@@ -53,7 +53,7 @@ class TlsTransport(asyncio.Transport):
         pieces: list[bytes] = []
         try:
             for record in self._records(data):
-                self._coming.write(record)
+                self._incoming.write(record)
                 pieces.append(self._read_record())
         finally:
             self._flush()
@@ -61,14 +61,14 @@ class TlsTransport(asyncio.Transport):
 
     def _records(self, data: bytes) -> Iterator[memoryview]:
         """Yield complete records one at a time, so that they can be counted."""
-        view = memoryview(self._rest + data)
+        view = memoryview(self._partial_record + data)
         while len(view) >= HEAD_BYTES:
             end = HEAD_BYTES + int.from_bytes(view[3:HEAD_BYTES], "big")
             if end > len(view):
                 break
             yield view[:end]
             view = view[end:]
-        self._rest = bytes(view)
+        self._partial_record = bytes(view)
 
     def _read_record(self) -> bytes:
         """Process one record and return its plaintext, if any."""
@@ -80,20 +80,20 @@ class TlsTransport(asyncio.Transport):
             self._tls.do_handshake()
             self._ready = True
         except ssl.SSLWantReadError:
-            self._silent += 1
-            if self._silent > SILENT_RECORDS_MAX:
+            self._empty_records += 1
+            if self._empty_records > EMPTY_RECORDS_MAX:
                 raise ssl.SSLError("the client sent too many records without data") from None
         return b""
 
     def _flush(self) -> None:
-        if self._leaving.pending:
-            self._below.write(self._leaving.read())
+        if self._outgoing.pending:
+            self._transport.write(self._outgoing.read())
 
     # -- transport interface ----------------------------------------------------------------------
 
     def write(self, data: bytes | bytearray | memoryview[Any]) -> None:
         """Encrypt and send data."""
-        if self._below.is_closing():
+        if self._transport.is_closing():
             return
         left = memoryview(data)
         try:
@@ -101,7 +101,7 @@ class TlsTransport(asyncio.Transport):
                 left = left[self._tls.write(left[:PIECE_BYTES]) :]
                 self._flush()
         except ssl.SSLError:  # The client has ended the session with an alert.
-            self._below.abort()
+            self._transport.abort()
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview[Any]]) -> None:
         """Encrypt and send several buffers as one."""
@@ -113,38 +113,38 @@ class TlsTransport(asyncio.Transport):
 
     def write_eof(self) -> None:
         """Send close_notify and half-close the socket."""
-        self._say_end()
-        self._below.write_eof()
+        self._send_close_notify()
+        self._transport.write_eof()
 
     def close(self) -> None:
         """Send close_notify and close after all data is sent."""
-        self._say_end()
-        self._below.close()
+        self._send_close_notify()
+        self._transport.close()
 
-    def _say_end(self) -> None:
+    def _send_close_notify(self) -> None:
         with contextlib.suppress(ssl.SSLError):  # Do not wait for the client's close_notify.
             self._tls.unwrap()
         self._flush()
 
     def abort(self) -> None:
-        self._below.abort()
+        self._transport.abort()
 
     def is_closing(self) -> bool:
-        return self._below.is_closing()
+        return self._transport.is_closing()
 
     def is_reading(self) -> bool:
-        return self._below.is_reading()
+        return self._transport.is_reading()
 
     def pause_reading(self) -> None:
-        self._below.pause_reading()
+        self._transport.pause_reading()
 
     def resume_reading(self) -> None:
-        self._below.resume_reading()
+        self._transport.resume_reading()
 
     def get_write_buffer_size(self) -> int:
         """Return the number of encrypted bytes not yet sent."""
-        return self._below.get_write_buffer_size()
+        return self._transport.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         """Return information about the underlying socket."""
-        return self._below.get_extra_info(name, default)
+        return self._transport.get_extra_info(name, default)

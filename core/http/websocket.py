@@ -20,7 +20,7 @@ logging.getLogger("aiohttp.websocket").setLevel(logging.ERROR)
 
 MESSAGE_BYTES_MAX = 1 << 20
 PING_S = 40.0  # Idle time before a ping. The pong may take half as long.
-NORMAL, REFUSED, LATER = 1000, 1008, 1013  # Close codes (RFC 6455, section 7.4.1).
+NORMAL, REFUSED, TRY_AGAIN_LATER = 1000, 1008, 1013  # Close codes (RFC 6455, section 7.4.1).
 
 
 def is_offered(request: Request) -> bool:
@@ -65,7 +65,7 @@ class WebSocketUpgrade(Response):
 
     def __init__(self, handler: Callable[[WebSocket], Awaitable[None]], *subprotocols: str) -> None:
         super().__init__(101)
-        self._talk, self._subprotocols = handler, subprotocols
+        self._handler, self._subprotocols = handler, subprotocols
 
     async def run(self, web_request: web.BaseRequest) -> web.StreamResponse:
         """Complete the handshake and run `talk` until either side closes.
@@ -88,6 +88,6 @@ class WebSocketUpgrade(Response):
             rejection.force_close()
             return rejection
         await socket.prepare(web_request)
-        await self._talk(WebSocket(socket))
+        await self._handler(WebSocket(socket))
         await socket.close()
         return socket

@@ -60,7 +60,7 @@ def current(attempt: Attempt) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def none() -> Iterator[None]:
+def unfenced() -> Iterator[None]:
     """Disable attempt fencing in the context, to clean up after a lost attempt."""
     token, guard = CURRENT.set(None), GUARD.set(None)
     try:

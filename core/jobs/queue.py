@@ -24,9 +24,9 @@ from core.sql.rows import Row
 
 LEASE_US = 20_000_000
 SECOND_US = 1_000_000
-FOLLOW_S = 3600
-PUT_OFF_S = 3600
-NOTHING: Mapping[str, str] = {}
+POSTPONED_DEADLINE_S = 3600
+POSTPONE_S = 3600
+NO_JOBS: Mapping[str, str] = {}
 SLOW = "slow "  # Prefixed to a project ID to form the share key of its slow jobs.
 
 
@@ -83,10 +83,10 @@ class JobQueue:
         self, table: sa.Table, alone: Collection[str] = (), slow: Collection[str] = ()
     ) -> None:
         self.table = table
-        self._alone = alone
+        self._exclusive = alone
         self._slow = slow
 
-    def party_of(self, row: Row) -> str:
+    def share_key(self, row: Row) -> str:
         """Return the key for a job's share of slots: its project, with slow jobs separate."""
         return (SLOW if row["kind"] in self._slow else "") + str(row["project_id"])
 
@@ -119,12 +119,12 @@ class JobQueue:
         owner: str,
         now_us: int,
         slots: int,
-        running: Mapping[str, str] = NOTHING,
+        running: Mapping[str, str] = NO_JOBS,
         kinds: Collection[str] | None = None,
     ) -> list[Row]:
         """Claim jobs that are unowned or whose lease has expired, oldest first per project.
 
-        `running` maps the IDs of the owner's running jobs to their share keys (`party_of`). These
+        `running` maps the IDs of the owner's running jobs to their share keys (`share_key`). These
         jobs are never claimed again. `kinds` lists the kinds that the owner supports, or None for
         all. Other kinds are left to processes of a newer release.
 
@@ -141,13 +141,13 @@ class JobQueue:
         )
         free = (
             sa.select(table, rank.label("place"))
-            .where(*self._free(now_us, running, kinds))
+            .where(*self._claimable(now_us, running, kinds))
             .subquery()
         )
         eligible = sa.select(free).where(free.c.place <= slots)
         slots_by_share, claimed = Counter(running.values()), list[Row]()
         for row in await rows.fetch_all(db, eligible.order_by(free.c.place, free.c.created_us)):
-            name = self.party_of(row)
+            name = self.share_key(row)
             if not has_free_slot(name, slots_by_share, slots):
                 continue
             slots_by_share[name] += 1
@@ -161,19 +161,19 @@ class JobQueue:
             claimed.append(row)
         return claimed
 
-    def _free(
+    def _claimable(
         self, now_us: int, running: Collection[str], kinds: Collection[str] | None
     ) -> list[sa.ColumnElement[bool]]:
         table, before = self.table, self.table.alias("before")
         free = [table.c.lease_us <= now_us, table.c.id.not_in(list(running))]
         if kinds is not None:
             free.append(table.c.kind.in_(list(kinds)))
-        if not self._alone:
+        if not self._exclusive:
             return free
         same = (before.c.subject_id == table.c.subject_id, before.c.id != table.c.id)
         others = sa.exists().where(*same, before.c.created_us <= table.c.created_us)
         overdue = table.c.deadline_us <= now_us
-        eligible = table.c.kind.not_in(list(self._alone)) | ~others | overdue
+        eligible = table.c.kind.not_in(list(self._exclusive)) | ~others | overdue
         return [*free, eligible]
 
     async def renew(self, db: Connection, claimed: Iterable[Row], now_us: int) -> set[str]:
@@ -199,13 +199,13 @@ class JobQueue:
         """Release a job so that it can be retried from `until_us`."""
         await rows.update(db, self.table, job_id, {"owner": None, "lease_us": until_us})
 
-    async def put_off(self, db: Connection, job_id: str, now_us: int) -> None:
+    async def postpone(self, db: Connection, job_id: str, now_us: int) -> None:
         """Postpone a job by an hour and give it a new deadline."""
-        until_us = now_us + PUT_OFF_S * SECOND_US
-        later = {"lease_us": until_us, "deadline_us": until_us + FOLLOW_S * SECOND_US}
+        until_us = now_us + POSTPONE_S * SECOND_US
+        later = {"lease_us": until_us, "deadline_us": until_us + POSTPONED_DEADLINE_S * SECOND_US}
         await rows.update(db, self.table, job_id, {"owner": None, **later})
 
-    async def take_over(self, db: Connection, node: str, now_us: int) -> None:
+    async def release_stale(self, db: Connection, node: str, now_us: int) -> None:
         """Release the jobs of this node's previous process, at startup.
 
         Jobs that were waiting for a worker have their deadlines extended by the time they waited.
@@ -236,7 +236,7 @@ class JobQueue:
         kinds: Collection[str] | None = None,
     ) -> int:
         """Count the claimable jobs of the given `kinds`, excluding those in `running`."""
-        return await rows.count(db, self.table, *self._free(now_us, running, kinds))
+        return await rows.count(db, self.table, *self._claimable(now_us, running, kinds))
 
     async def has(self, db: Connection, subject_id: str, kind: str) -> bool:
         """Return True if a subject has a pending job of the given kind."""
@@ -249,7 +249,7 @@ class JobQueue:
 
 
 def has_free_slot(share: str, slots_by_share: Counter[str], slots: int) -> bool:
-    """Return True if a share key (`JobQueue.party_of`) is entitled to another worker slot."""
+    """Return True if a share key (`JobQueue.share_key`) is entitled to another worker slot."""
     if not share.startswith(SLOW):
         return has_share(slots_by_share[share], slots_by_share.total(), slots)
     slow = sum(count for name, count in slots_by_share.items() if name.startswith(SLOW))

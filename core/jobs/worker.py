@@ -26,19 +26,19 @@ from core.jobs.attempt import Attempt, AttemptLost, current
 from core.jobs.queue import LEASE_US, SECOND_US, Job, JobQueue
 from core.sql import rows
 from core.sql.database import Connection, Database
-from core.sql.fair_lock import ASKER
+from core.sql.fair_lock import REQUESTER
 from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.worker")
 
-LOOK_EVERY_S = 2.0
+POLL_INTERVAL_S = 2.0
 RENEW_EVERY_S = 5.0
 # How long an attempt continues without renewal; shorter than the lease that other workers wait for.
 HOLD_S = LEASE_US / SECOND_US - 4.0
-LEAVE_S = 1.0
-SIDE_BY_SIDE = 16  # Concurrent jobs, at most half per project.
-PAUSE_S_MAX = 30
-TIDY_EVERY_US = 3600 * SECOND_US
+EXIT_GRACE_S = 1.0
+DEFAULT_CONCURRENCY = 16  # Concurrent jobs, at most half per project.
+RETRY_DELAY_S_MAX = 30
+PURGE_INTERVAL_US = 3600 * SECOND_US
 
 
 class JobHost(Protocol):
@@ -79,7 +79,7 @@ class JobHost(Protocol):
 
 S = TypeVar("S", bound=JobHost)
 Finish = Callable[[Connection], Awaitable[None]]
-Tidy = Callable[[Connection, int], Awaitable[object]]
+Purge = Callable[[Connection, int], Awaitable[object]]
 
 
 class Reschedule(Exception):
@@ -103,16 +103,16 @@ class JobHandler(NamedTuple, Generic[S]):
     on_failure: Callable[[S, Connection, Row, str], Awaitable[None]] | None = None
 
 
-class _HeldJob(NamedTuple):
+class _LeasedJob(NamedTuple):
     """A job that this process holds, and the timeout that ends it unless renewed."""
 
     row: Row
     lease: asyncio.Timeout
 
 
-def pause_s(attempts: int) -> int:
-    """Return the retry delay in seconds: 1, 2, 4 and so on, up to `PAUSE_S_MAX`."""
-    return min(PAUSE_S_MAX, 1 << min(attempts - 1, 10))
+def retry_delay_s(attempts: int) -> int:
+    """Return the retry delay in seconds: 1, 2, 4 and so on, up to `RETRY_DELAY_S_MAX`."""
+    return min(RETRY_DELAY_S_MAX, 1 << min(attempts - 1, 10))
 
 
 class Worker(Generic[S]):
@@ -124,21 +124,21 @@ class Worker(Generic[S]):
         queue: JobQueue,
         handlers: Mapping[str, JobHandler[S]],
         *,
-        tidy: Tidy | None = None,
-        side_by_side: int = SIDE_BY_SIDE,
+        tidy: Purge | None = None,
+        concurrency: int = DEFAULT_CONCURRENCY,
     ) -> None:
         self._service = service
         self._queue = queue
         self._handlers = handlers
-        self._forget = tidy
-        self._side_by_side = side_by_side
+        self._purge = tidy
+        self._concurrency = concurrency
         self._owner = f"{service.node}/{service.new_id()}"[:64]
         self._tasks: set[asyncio.Task[None]] = set()
-        self._at_work: dict[str, str] = {}  # Share keys of the running jobs, by job ID.
-        self._held: dict[str, _HeldJob] = {}
-        self._tidied_us = 0
+        self._running: dict[str, str] = {}  # Share keys of the running jobs, by job ID.
+        self._leased: dict[str, _LeasedJob] = {}
+        self._purged_us = 0
 
-    async def run_for_ever(self) -> None:
+    async def run_forever(self) -> None:
         """Release the previous process's jobs, then run jobs until cancelled."""
         has_released_stale = False
         renewing = asyncio.create_task(self._renew_forever())
@@ -146,10 +146,10 @@ class Worker(Generic[S]):
             while True:
                 try:
                     if not has_released_stale:
-                        await self.take_over()
+                        await self.release_stale()
                         has_released_stale = True
-                    await self._look()
-                    await self.tidy()
+                    await self._poll()
+                    await self.purge_if_due()
                 except (Unavailable, sa.exc.SQLAlchemyError) as error:
                     log.warning("jobs are waiting for the database: %s", error)
                 await self._sleep()
@@ -158,59 +158,59 @@ class Worker(Generic[S]):
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            self._at_work.clear()  # Some tasks may have been cancelled before they started.
+            self._running.clear()  # Some tasks may have been cancelled before they started.
 
-    async def take_over(self) -> None:
+    async def release_stale(self) -> None:
         """Release the jobs that this node's previous process held."""
         async with self._service.database.write() as db:
-            await self._queue.take_over(db, self._service.node, self._service.now_us())
+            await self._queue.release_stale(db, self._service.node, self._service.now_us())
 
     async def _sleep(self) -> None:
         try:
             async with asyncio.timeout(
-                LOOK_EVERY_S
+                POLL_INTERVAL_S
             ):  # Avoid `wait_for`, which can lose a cancellation in Python 3.11.
                 await self._service.woken.wait()
         except TimeoutError:
             return
         self._service.woken.clear()
 
-    async def tidy(self) -> None:
+    async def purge_if_due(self) -> None:
         """Run the purge callback, at most once per hour."""
         now_us = self._service.now_us()
-        if self._forget is None or now_us - self._tidied_us < TIDY_EVERY_US:
+        if self._purge is None or now_us - self._purged_us < PURGE_INTERVAL_US:
             return
-        self._tidied_us = now_us
+        self._purged_us = now_us
         async with self._service.database.write() as db:
-            await self._forget(db, now_us)
+            await self._purge(db, now_us)
 
-    async def _look(self) -> None:
-        if len(self._at_work) >= self._side_by_side or not await self._anything():
+    async def _poll(self) -> None:
+        if len(self._running) >= self._concurrency or not await self._has_ready_jobs():
             return
         began_s = asyncio.get_running_loop().time()
         for row in await self._claim():
-            task = asyncio.create_task(self._do(row, began_s))
+            task = asyncio.create_task(self._run_job(row, began_s))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
     async def _claim(self) -> list[Row]:
         async with self._service.database.write() as db:
-            now_us, slots = self._service.now_us(), self._side_by_side
+            now_us, slots = self._service.now_us(), self._concurrency
             claimed = await self._queue.claim(
-                db, self._owner, now_us, slots, self._at_work, self._handlers
+                db, self._owner, now_us, slots, self._running, self._handlers
             )
-        self._at_work |= {row["id"]: self._queue.party_of(row) for row in claimed}
+        self._running |= {row["id"]: self._queue.share_key(row) for row in claimed}
         return claimed
 
-    async def _anything(self) -> bool:
+    async def _has_ready_jobs(self) -> bool:
         async with self._service.database.read() as db:
             now_us = self._service.now_us()
-            return await self._queue.ready(db, now_us, self._at_work, self._handlers) > 0
+            return await self._queue.ready(db, now_us, self._running, self._handlers) > 0
 
     async def _renew_forever(self) -> None:
         while True:
             await asyncio.sleep(RENEW_EVERY_S)
-            if not self._held:
+            if not self._leased:
                 continue
             try:
                 await self._renew()
@@ -218,14 +218,14 @@ class Worker(Generic[S]):
                 log.warning("job leases could not be renewed: %s", error)
 
     async def _renew(self) -> None:
-        began_s, leased_jobs = asyncio.get_running_loop().time(), dict(self._held)
+        began_s, leased_jobs = asyncio.get_running_loop().time(), dict(self._leased)
         claimed = [leased_job.row for leased_job in leased_jobs.values()]
         async with self._service.database.write() as db:
             renewed_ids = await self._queue.renew(db, claimed, self._service.now_us())
         for job_id, leased_job in leased_jobs.items():
-            if self._held.get(job_id) is leased_job and not leased_job.lease.expired():
+            if self._leased.get(job_id) is leased_job and not leased_job.lease.expired():
                 # An attempt that has just completed its own job gets a moment to exit.
-                over_s = asyncio.get_running_loop().time() + LEAVE_S
+                over_s = asyncio.get_running_loop().time() + EXIT_GRACE_S
                 leased_job.lease.reschedule(began_s + HOLD_S if job_id in renewed_ids else over_s)
 
     async def begin(self, db: Connection, job: Job) -> Row:
@@ -245,10 +245,10 @@ class Worker(Generic[S]):
             AttemptLost: The lease was lost or could not be renewed.
         """
         lease = asyncio.timeout_at(began_s + HOLD_S)
-        leased_job = _HeldJob(row, lease)
+        leased_job = _LeasedJob(row, lease)
         try:
             async with lease:
-                self._held[row["id"]] = leased_job
+                self._leased[row["id"]] = leased_job
                 attempt = Attempt(self._service.database, self._queue, row)
                 fenced = not self._service.env.mutant_enabled("attempt-not-fenced")
                 with current(attempt) if fenced else contextlib.nullcontext():
@@ -258,11 +258,11 @@ class Worker(Generic[S]):
                 raise
             raise AttemptLost("the job has ended, or its lease could not be renewed") from None
         finally:
-            if self._held.get(row["id"]) is leased_job:
-                del self._held[row["id"]]
+            if self._leased.get(row["id"]) is leased_job:
+                del self._leased[row["id"]]
 
-    async def _do(self, row: Row, began_s: float) -> None:
-        ASKER.set(row["project_id"])
+    async def _run_job(self, row: Row, began_s: float) -> None:
+        REQUESTER.set(row["project_id"])
         try:
             await self.perform(row, began_s)
         except Exception:
@@ -280,11 +280,11 @@ class Worker(Generic[S]):
                 "%s of %s is left to another worker: %s", row["kind"], row["subject_id"], error
             )
         finally:
-            self._at_work.pop(row["id"], None)
+            self._running.pop(row["id"], None)
 
     async def _attempt(self, handler: JobHandler[S], row: Row) -> None:
         try:
-            finish = await self._in_time(handler, row)
+            finish = await self._with_deadline(handler, row)
         except Reschedule as again:
             until_us = self._service.now_us() + int(again.after_s * SECOND_US)
             async with self._service.database.write() as db:
@@ -292,27 +292,27 @@ class Worker(Generic[S]):
         except Refused as error:
             await self._fail(handler, row, error.message)
         except (RingstackError, OSError, TimeoutError) as error:
-            await self._again(handler, row, str(error) or "it took too long")
+            await self._reschedule(handler, row, str(error) or "it took too long")
         except AttemptLost:
             raise
         except Exception as error:
             log.exception("%s of %s", row["kind"], row["subject_id"])
-            await self._again(handler, row, f"an unexpected error ({type(error).__name__})")
+            await self._reschedule(handler, row, f"an unexpected error ({type(error).__name__})")
         else:
             async with self._service.database.write() as db:
                 await finish(db)
                 await self._queue.end(db, row["id"])
 
-    async def _in_time(self, handler: JobHandler[S], row: Row) -> Finish:
+    async def _with_deadline(self, handler: JobHandler[S], row: Row) -> Finish:
         left_s = (row["deadline_us"] - self._service.now_us()) / SECOND_US
         if left_s <= 0 and row["attempts"] > 1:
             raise TimeoutError
         async with asyncio.timeout(max(left_s, 1.0)):
             return await handler.perform(self._service, row)
 
-    async def _again(self, handler: JobHandler[S], row: Row, reason: str) -> None:
+    async def _reschedule(self, handler: JobHandler[S], row: Row, reason: str) -> None:
         now_us = self._service.now_us()
-        until_us = now_us + pause_s(row["attempts"]) * SECOND_US
+        until_us = now_us + retry_delay_s(row["attempts"]) * SECOND_US
         if until_us >= row["deadline_us"]:
             await self._fail(handler, row, reason)
             return
@@ -325,7 +325,7 @@ class Worker(Generic[S]):
         log.warning("%s of %s is %s: %s", row["kind"], row["subject_id"], outcome, reason)
         async with self._service.database.write() as db:
             if handler.on_failure is None:
-                await self._queue.put_off(db, row["id"], self._service.now_us())
+                await self._queue.postpone(db, row["id"], self._service.now_us())
                 return
             # Reread the row to include the progress that this attempt recorded.
             current_row = await rows.by_id(db, self._queue.table, row["id"]) or row
@@ -333,7 +333,7 @@ class Worker(Generic[S]):
             await self._queue.end(db, row["id"])
 
     async def run_until_idle(self, rounds: int = 200) -> None:
-        """Run ready jobs until none is left, for tests, with or without `run_for_ever`."""
+        """Run ready jobs until none is left, for tests, with or without `run_forever`."""
         for _ in range(rounds):
             began_s = asyncio.get_running_loop().time()
             claimed = await self._claim()

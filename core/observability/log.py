@@ -75,8 +75,8 @@ class AccessLog:
         """
         calls = [
             (
-                redacted(str(call.what)[:PATH_CHARS_MAX]),
-                call.where.rpartition("/")[2].removesuffix(".sock"),
+                redacted(str(call.operation)[:PATH_CHARS_MAX]),
+                call.target.rpartition("/")[2].removesuffix(".sock"),
                 call.device,
                 int((call.began_s - start_s) * 1e6),
                 int((call.ended_s - call.began_s) * 1e6) if call.ended_s else -1,

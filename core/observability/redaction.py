@@ -14,7 +14,7 @@ import re
 
 HIDDEN = "***"
 
-_OWN = r"(?P<own>rs[a-z]?1\.)[A-Za-z0-9_=-]+"
+_PREFIXED = r"(?P<own>rs[a-z]?1\.)[A-Za-z0-9_=-]+"
 # Matches temp_url_sig, X-Amz-Signature, X-Amz-Security-Token, adminPass, client_secret,
 # access_token and others.
 _NAMES = (
@@ -24,9 +24,11 @@ _NAMES = (
 _VALUE = r"""(?:b?"(?:[^"\\]|\\.)*"|b?'(?:[^'\\]|\\.)*'|[^\s&"',;)}\]]+)"""
 _NAMED = rf"""(?P<named>{_NAMES}(?:["']\s{{0,4}}[:,]\s{{0,4}}|=|%3D)){_VALUE}"""
 _HEADER = r"(?P<header>(?:authorization|cookie|-token|-key):\s{0,4})[^\r\n]+"
-_PLACED = r"(?P<placed>(?:auth-tokens|compute/console|v2\.0/tokens|auth/tokens)/)(?!OS-)[^/?\s\"']+"
+_IN_PATH = (
+    r"(?P<placed>(?:auth-tokens|compute/console|v2\.0/tokens|auth/tokens)/)(?!OS-)[^/?\s\"']+"
+)
 _LOGIN = r"(?P<login>://)[^/\s@:]{0,256}:[^/\s@]{0,256}(?=@)"
-_SECRET = re.compile(f"{_OWN}|{_HEADER}|{_NAMED}|{_PLACED}|{_LOGIN}", re.IGNORECASE)
+_SECRET = re.compile(f"{_PREFIXED}|{_HEADER}|{_NAMED}|{_IN_PATH}|{_LOGIN}", re.IGNORECASE)
 # A text without any of these substrings cannot match.
 _MARKS = (
     *("token", "passw", "secret", "signature", "url_sig", "adminpass", "passcode", "auth_key"),

@@ -25,11 +25,11 @@ class Call:
     reply arrives.
     """
 
-    __slots__ = ("began_s", "device", "ended_s", "what", "where")
+    __slots__ = ("began_s", "device", "ended_s", "operation", "target")
 
     def __init__(self, operation: str | int, target: str, device: int, began_s: float) -> None:
-        self.what = operation
-        self.where = target
+        self.operation = operation
+        self.target = target
         self.device = device
         self.began_s = began_s
         self.ended_s = 0.0
@@ -41,14 +41,14 @@ class Trace:
     `is_over` is set once the response is ready, and later background work is not recorded.
     """
 
-    __slots__ = ("calls", "is_over", "notes", "now", "rested_s")
+    __slots__ = ("calls", "is_over", "long_poll_s", "notes", "now")
 
     def __init__(self) -> None:
         self.now = asyncio.get_running_loop().time
         self.calls: list[Call] = []
         self.notes: list[str] = []  # Explanations of the outcome, for operators.
         self.is_over = False
-        self.rested_s = 0.0  # Time spent in a long poll that the client requested.
+        self.long_poll_s = 0.0  # Time spent in a long poll that the client requested.
 
     def begin(self, operation: str | int, target: str, device: int = -1) -> Call | None:
         """Record the start of a call; return None if the trace is over or full."""
@@ -92,17 +92,17 @@ class Span:
     An example is `async with Span("GET /v1/a", "objects")`.
     """
 
-    __slots__ = ("_call", "_what", "_where")
+    __slots__ = ("_call", "_operation", "_target")
 
     def __init__(self, operation: str, target: str) -> None:
-        self._what = operation
-        self._where = target
+        self._operation = operation
+        self._target = target
         self._call: Call | None = None
 
     async def __aenter__(self) -> None:
         trace = TRACE.get()
         if trace is not None:
-            self._call = trace.begin(self._what, self._where)
+            self._call = trace.begin(self._operation, self._target)
 
     async def __aexit__(self, *_: object) -> None:
         if self._call is not None:

@@ -12,7 +12,7 @@ from core.env import Buffer
 from core.errors import Corrupt
 from core.rpc import frame as framing
 from core.rpc.frame import HEADER_BYTES, Frame
-from core.runtime.malloc_tuning import unfilled
+from core.runtime.malloc_tuning import uninitialized_buffer
 
 log = logging.getLogger("ringstack.link")
 
@@ -21,9 +21,9 @@ BUFFER_BYTES = 128 * 1024
 WRITE_HIGH_BYTES = 8 * 1024 * 1024
 SMALL_BODY_BYTES = 16 * 1024  # Larger bodies are written directly, without a copy.
 CLOGGED_BYTES = 32 * 1024 * 1024
-SILENCE_S = 3  # A silent link to another machine is closed and reopened after this.
+KEEPALIVE_S = 3  # A silent link to another machine is closed and reopened after this.
 
-UNHURRIED_S = 0.02  # How long a non-urgent frame may wait to be batched with others.
+DEFERRED_SEND_S = 0.02  # How long a non-urgent frame may wait to be batched with others.
 
 
 class FrameProtocol(asyncio.BufferedProtocol):
@@ -45,7 +45,7 @@ class FrameProtocol(asyncio.BufferedProtocol):
         self.transport: asyncio.Transport | None = None
         self._out: list[Buffer] = []  # Frames queued in this loop iteration.
         self.flushing = False  # A flush is scheduled for the end of this iteration.
-        self._unhurried: asyncio.TimerHandle | None = None
+        self._deferred: asyncio.TimerHandle | None = None
         self._writable: asyncio.Future[None] | None = None
         self._frame_bytes_max = limits.FRAME_BYTES_MAX + limits.FRAME_HEAD_BYTES_MAX
 
@@ -53,7 +53,7 @@ class FrameProtocol(asyncio.BufferedProtocol):
         """Store the transport and enable dead peer detection."""
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
-        notice_silence(transport)
+        enable_keepalive(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Wake blocked writers; subclasses also fail the calls in flight."""
@@ -123,7 +123,7 @@ class FrameProtocol(asyncio.BufferedProtocol):
                 if total > self._frame_bytes_max:
                     raise Corrupt("FrameTooLarge", "a joining node's frame is too large")
                 have = self._end - first
-                self._large = unfilled(total)
+                self._large = uninitialized_buffer(total)
                 self._large[:have] = self._view[first : self._end]
                 self._large_head, self._large_end = head, have
                 self._start = self._end = 0
@@ -177,16 +177,16 @@ class FrameProtocol(asyncio.BufferedProtocol):
         if self.transport is None:
             return
         self._out += (framing.encode_header(frame), frame.head, frame.body)
-        if self._unhurried is None and not self.flushing:
+        if self._deferred is None and not self.flushing:
             loop = asyncio.get_running_loop()
-            self._unhurried = loop.call_later(UNHURRIED_S, self.flush)
+            self._deferred = loop.call_later(DEFERRED_SEND_S, self.flush)
 
     def flush(self) -> None:
         """Send the queued frames now instead of at the end of this loop iteration."""
         self.flushing = False
-        if self._unhurried is not None:
-            self._unhurried.cancel()
-            self._unhurried = None
+        if self._deferred is not None:
+            self._deferred.cancel()
+            self._deferred = None
         out, self._out = self._out, []
         if out and self.transport is not None:
             self.transport.write(b"".join(out))
@@ -235,7 +235,7 @@ class FrameProtocol(asyncio.BufferedProtocol):
         raise NotImplementedError
 
 
-def notice_silence(transport: asyncio.BaseTransport) -> None:
+def enable_keepalive(transport: asyncio.BaseTransport) -> None:
     """Enable TCP keepalive and a user timeout to detect a vanished peer quickly.
 
     Otherwise a dead machine is noticed only after many minutes. After a long partition the kernel's
@@ -245,7 +245,7 @@ def notice_silence(transport: asyncio.BaseTransport) -> None:
     if sock is None or sock.family not in {socket.AF_INET, socket.AF_INET6}:
         return
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, SILENCE_S)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 2)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENCE_S * 1000)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, KEEPALIVE_S * 1000)

@@ -39,7 +39,7 @@ RECONNECT_S = (0.02, 0.05, 0.1, 0.25, 0.5)
 CONNECT_TIMEOUT_S = 3.0
 HANDSHAKE_TIMEOUT_S = 10.0  # A client that has not proved the key by then is disconnected.
 # Maximum lifetime of a connection from a peer without a certificate (a joining node).
-GUEST_TIMEOUT_S = 30.0
+JOIN_TIMEOUT_S = 30.0
 UNIX_PATH_BYTES_MAX = 100
 TLS_S = 5.0  # Timeout for the TLS handshake and shutdown.
 
@@ -65,24 +65,24 @@ class ServerConnection(FrameProtocol):
         self._server = server
         self._nonce = server.env.random_bytes(framing.NONCE_BYTES)
         self._raw_bytes = framing.PROOF_BYTES
-        self._patience: asyncio.TimerHandle | None = None
+        self._deadline: asyncio.TimerHandle | None = None
         self.peer: str | None = None  # The remote node's name, on links between machines.
-        self.guest = False
+        self.is_joining = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the challenge, after checking the client's certificate on TLS links."""
         super().connection_made(transport)
         self._server.connections[self] = None
         loop = asyncio.get_running_loop()
-        self._patience = loop.call_later(HANDSHAKE_TIMEOUT_S, self.abort)
+        self._deadline = loop.call_later(HANDSHAKE_TIMEOUT_S, self.abort)
         assert self.transport is not None
         tls = transport.get_extra_info("ssl_object")
         if tls is not None:
             self.peer = peer_name(tls)
             if self.peer is None and self._server.guests is not None:
-                self.guest = True
-                self._be_patient()
-                self._patience = loop.call_later(GUEST_TIMEOUT_S, self.abort)
+                self.is_joining = True
+                self._cancel_deadline()
+                self._deadline = loop.call_later(JOIN_TIMEOUT_S, self.abort)
                 self._raw_bytes = 0
                 self._frame_bytes_max = BUFFER_BYTES
                 return
@@ -95,13 +95,13 @@ class ServerConnection(FrameProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the connection."""
         super().connection_lost(exc)
-        self._be_patient()
+        self._cancel_deadline()
         self._server.connections.pop(self, None)
 
-    def _be_patient(self) -> None:
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+    def _cancel_deadline(self) -> None:
+        if self._deadline is not None:
+            self._deadline.cancel()
+            self._deadline = None
 
     def raw_received(self, data: bytes) -> None:
         """Verify the client's proof before anything else is read."""
@@ -111,13 +111,13 @@ class ServerConnection(FrameProtocol):
             self.abort()
             return
         self._raw_bytes = 0
-        self._be_patient()
+        self._cancel_deadline()
         assert self.transport is not None
         self.transport.write(server_proof)
 
     def frame_received(self, frame: Frame) -> None:
         """Dispatch a call to the server's handler."""
-        if self.guest:
+        if self.is_joining:
             assert self._server.guests is not None
             self._server.guests(self, frame)
             return
@@ -186,7 +186,7 @@ class FrameServer:
                 host,
                 port,
                 backlog=256,
-                ssl=trusting(self._trust).server_context(guests=self.guests is not None),
+                ssl=require_trust(self._trust).server_context(guests=self.guests is not None),
                 ssl_handshake_timeout=TLS_S,
                 ssl_shutdown_timeout=TLS_S,
             )
@@ -199,7 +199,7 @@ class FrameServer:
 
     def admits(self, peer: str | None) -> bool:
         """Return True if the named node is allowed to connect."""
-        return trusting(self._trust).admits(peer)
+        return require_trust(self._trust).admits(peer)
 
     def drop_removed(self) -> None:
         """Disconnect nodes that are no longer in the membership list."""
@@ -221,7 +221,7 @@ class FrameServer:
             connection.abort()
 
 
-def trusting(trust: Trust | None) -> Trust:
+def require_trust(trust: Trust | None) -> Trust:
     """Return `trust`, or raise Bug if it is None, since `tls:` addresses require it."""
     if trust is None:
         raise Bug("NoTrust", "a link between nodes needs this node's certificate")
@@ -271,7 +271,7 @@ class LinkConnection(FrameProtocol):
         if tls is None:
             return
         name, expected_name = peer_name(tls), self._link.node
-        if not trusting(self._link.trust).admits(name):
+        if not require_trust(self._link.trust).admits(name):
             log.warning("%s is not in the membership list", name)
             self.abort()
         elif expected_name not in {"", name}:
@@ -330,7 +330,7 @@ class Link:
         self.slow_until_s: dict[int, float] = {}  # Devices that replied slowly.
         self.silent_until_s: dict[int, float] = {}  # Devices that did not reply at all.
         self.peer_epoch = 0  # Ring epoch of the peer's latest reply.
-        self.gone_since_s: float | None = (
+        self.down_since_s: float | None = (
             None  # Loop time of the last disconnect, or of the first connection attempt.
         )
         self.on_other_epoch: Callable[[Link, int], None] | None = None
@@ -342,7 +342,7 @@ class Link:
         self._changed: asyncio.Future[None] | None = None
 
     @property
-    def near(self) -> bool:
+    def is_local(self) -> bool:
         """True if the peer is on this machine."""
         return self.address.startswith("unix:")
 
@@ -355,8 +355,8 @@ class Link:
         """Start connecting in the background."""
         if self._task is None and not self._closed and self._connection is None:
             loop = asyncio.get_running_loop()
-            if self.gone_since_s is None:
-                self.gone_since_s = loop.time()
+            if self.down_since_s is None:
+                self.down_since_s = loop.time()
             self._task = loop.create_task(self._connect_forever())
 
     async def wait_up(self, timeout_s: float) -> bool:
@@ -379,7 +379,7 @@ class Link:
                         connection = await self._open()
                     if connection.transport is not None:
                         self._connection = connection
-                        self.gone_since_s = None
+                        self.down_since_s = None
                         _wake(self._changed)
                         return
                 delay = RECONNECT_S[min(attempt, len(RECONNECT_S) - 1)]
@@ -410,7 +410,7 @@ class Link:
                 lambda: LinkConnection(self),
                 host,
                 port,
-                ssl=trusting(self.trust).client_context(),
+                ssl=require_trust(self.trust).client_context(),
                 ssl_handshake_timeout=TLS_S,
                 ssl_shutdown_timeout=TLS_S,
             )
@@ -419,7 +419,7 @@ class Link:
             _, protocol = await loop.create_connection(lambda: LinkConnection(self), host, port)
         return protocol
 
-    def tell(self, operation: int, device: int, head: bytes, body: Buffer) -> None:
+    def notify(self, operation: int, device: int, head: bytes, body: Buffer) -> None:
         """Queue a small, non-urgent call whose reply is ignored; drop it if the link is down."""
         if self._connection is not None and not self._connection.clogged:
             self._next_call = (self._next_call + 1) & 0xFFFFFFFF
@@ -463,7 +463,7 @@ class Link:
         self._connection.send(frame, at_once=at_once)
         return number
 
-    async def ask(self, operation: int, device: int, head: bytes, body: Buffer = b"") -> Frame:
+    async def request(self, operation: int, device: int, head: bytes, body: Buffer = b"") -> Frame:
         """Send a call and wait for its reply, without a timeout."""
         future: asyncio.Future[Frame] = asyncio.get_running_loop().create_future()
 
@@ -477,7 +477,7 @@ class Link:
         finally:
             self._pending.pop(number, None)
 
-    def forget(self, number: int) -> None:
+    def abandon(self, number: int) -> None:
         """Abandon a call, so that a late reply is ignored."""
         self._pending.pop(number, None)
 
@@ -508,7 +508,7 @@ class Link:
         if self._connection is not connection:
             return
         self._connection = None
-        self.gone_since_s = asyncio.get_running_loop().time()
+        self.down_since_s = asyncio.get_running_loop().time()
         self.silent_until_s.clear()
         pending, self._pending = self._pending, {}
         for number, reply in pending.items():

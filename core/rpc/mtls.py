@@ -23,7 +23,7 @@ AUTHORITY = "authority.crt"
 AUTHORITY_KEY = "authority.key"  # Only on the primary node.
 CERTIFICATE = "node.crt"
 KEY = "node.key"
-ROSTER = "roster.json"
+MEMBERSHIP_FILE = "roster.json"
 
 
 class Trust:
@@ -32,7 +32,7 @@ class Trust:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._stamp: tuple[int, int] | None = None
-        self._roster: Membership | None = None
+        self._membership: Membership | None = None
         self._admitted: frozenset[str] = frozenset()
         self._client: ssl.SSLContext | None = None
 
@@ -41,19 +41,19 @@ class Trust:
         """True if this node has a certificate."""
         return (self.directory / CERTIFICATE).exists()
 
-    def roster(self) -> Membership:
+    def membership(self) -> Membership:
         """Return the latest membership list, or raise Corrupt if it is missing or damaged."""
         self.refresh()
-        if self._roster is None:
-            raise Corrupt("NoRoster", f"{self.directory / ROSTER} is missing or damaged")
-        return self._roster
+        if self._membership is None:
+            raise Corrupt("NoRoster", f"{self.directory / MEMBERSHIP_FILE} is missing or damaged")
+        return self._membership
 
     def refresh(self) -> bool:
         """Reload the list if its file has changed, and return True if it was reloaded.
 
         A damaged file is ignored.
         """
-        path = self.directory / ROSTER
+        path = self.directory / MEMBERSHIP_FILE
         try:
             status = path.stat()
             stamp = (status.st_mtime_ns, status.st_ino)
@@ -64,7 +64,7 @@ class Trust:
         except (OSError, Corrupt) as error:
             log.error("the membership list cannot be read: %s", error)
             return False
-        self._roster = membership
+        self._membership = membership
         self._admitted = frozenset(member.name for member in membership.members) - frozenset(
             membership.removed
         )

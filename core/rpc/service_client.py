@@ -93,7 +93,7 @@ class ServiceLink:
         self, head: wire.CallHead, data: bytes = b""
     ) -> tuple[wire.ReplyHead, bytes]:
         """Send one frame and return the reply's head and body, or raise Unavailable."""
-        frame = await self._link.ask(self._operation, 0, wire.encode(head), data)
+        frame = await self._link.request(self._operation, 0, wire.encode(head), data)
         if frame.status != wire.OK:
             raise Unavailable("NoAnswer", f"{self._name} does not respond")
         return msgspec.msgpack.decode(frame.head, type=wire.ReplyHead), bytes(frame.body)

@@ -23,7 +23,7 @@ from core.rpc.link import ServerConnection
 
 log = logging.getLogger("ringstack.calls")
 
-REST_S = 30.0  # How long the remainder of a long response is retained.
+REMAINDER_TTL_S = 30.0  # How long the remainder of a long response is retained.
 CALLER = "caller"  # Request context key for the identity that the link authenticated.
 
 
@@ -37,21 +37,21 @@ class ServiceCalls:
         self._handler = handler
         self._tasks: set[asyncio.Task[None]] = set()
         self._numbers = itertools.count(1)
-        self._rests: dict[
+        self._remainders: dict[
             tuple[str, int], bytes
         ] = {}  # Remainders of long responses, by calling node and number.
 
     def handle(self, connection: ServerConnection, frame: Frame) -> None:
         """Start a background task that replies to the frame."""
-        task = asyncio.ensure_future(self._answer(connection, frame))
+        task = asyncio.ensure_future(self._serve(connection, frame))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _answer(self, connection: ServerConnection, frame: Frame) -> None:
+    async def _serve(self, connection: ServerConnection, frame: Frame) -> None:
         try:
             head = wire.call_of(frame.head)
             if head.rest:
-                body = self._rests.pop((head.node, head.rest), None)
+                body = self._remainders.pop((head.node, head.rest), None)
                 self._reply(connection, frame, head.node, wire.ReplyHead(200), body)
                 return
             request = request_of(head, bytes(frame.body))
@@ -80,7 +80,7 @@ class ServiceCalls:
         reply_head: wire.ReplyHead,
         body: bytes | None,
     ) -> None:
-        """Send one frame of the body and retain the remainder for `REST_S` seconds.
+        """Send one frame of the body and retain the remainder for `REMAINDER_TTL_S` seconds.
 
         A `body` of None means that the requested remainder is no longer available.
         """
@@ -89,8 +89,8 @@ class ServiceCalls:
             return
         if len(body) > limits.FRAME_BYTES_MAX:
             key = caller_node, next(self._numbers)
-            self._rests[key] = body[limits.FRAME_BYTES_MAX :]
-            asyncio.get_running_loop().call_later(REST_S, self._rests.pop, key, None)
+            self._remainders[key] = body[limits.FRAME_BYTES_MAX :]
+            asyncio.get_running_loop().call_later(REMAINDER_TTL_S, self._remainders.pop, key, None)
             reply_head = msgspec.structs.replace(reply_head, rest=key[1])
         connection.reply(frame, wire.OK, wire.encode(reply_head), body[: limits.FRAME_BYTES_MAX])
 

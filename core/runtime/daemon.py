@@ -29,8 +29,8 @@ from core.runtime.malloc_tuning import trim_heap_when_idle
 from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT, exit_with_parent
 
 READY_FD = "RINGSTACK_READY_FD"
-FOLLOW_S = 0.5
-BEAT_S = 2.0
+MEMBERSHIP_POLL_S = 0.5
+HEARTBEAT_S = 2.0
 # Next to a CPU-bound thread, an RPC takes 0.5 ms, against 10 ms with Python's 5 ms default.
 SWITCH_S = 0.0002
 
@@ -77,13 +77,13 @@ async def send_heartbeats() -> None:
     while True:
         with contextlib.suppress(OSError):  # Do not block if the supervisor is not reading.
             os.write(fd, b".")
-        await asyncio.sleep(BEAT_S)
+        await asyncio.sleep(HEARTBEAT_S)
 
 
 async def watch_membership(trust: Trust, server: FrameServer) -> None:
     """Periodically close the connections of nodes that were removed from the cluster."""
     while True:
-        await asyncio.sleep(FOLLOW_S)
+        await asyncio.sleep(MEMBERSHIP_POLL_S)
         trust.refresh()
         server.drop_removed()
 
@@ -96,7 +96,9 @@ async def wait_for_signal(stop: asyncio.Event) -> None:
     await stop.wait()
 
 
-async def while_running(stop_task: asyncio.Task[None], tasks: Iterable[asyncio.Task[None]]) -> None:
+async def wait_for_stop_or_failure(
+    stop_task: asyncio.Task[None], tasks: Iterable[asyncio.Task[None]]
+) -> None:
     """Wait for the stop task, and re-raise the error of any failed background task.
 
     Background tasks are meant to run forever. Restarting the process is better than running it with
@@ -107,7 +109,7 @@ async def while_running(stop_task: asyncio.Task[None], tasks: Iterable[asyncio.T
         task.result()
 
 
-def collect_rarely() -> None:
+def tune_gc() -> None:
     """Freeze existing objects and raise the garbage collection thresholds.
 
     Objects that exist at this point live as long as the process.
@@ -132,9 +134,12 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
         os.set_inheritable(int(os.environ[READY_FD]), False)
 
     async def body() -> None:
-        collect_rarely()
+        tune_gc()
         loop = asyncio.get_running_loop()
-        background_tasks = [loop.create_task(send_heartbeats()), loop.create_task(trim_heap_when_idle())]
+        background_tasks = [
+            loop.create_task(send_heartbeats()),
+            loop.create_task(trim_heap_when_idle()),
+        ]
         await main()
         for task in background_tasks:
             task.cancel()

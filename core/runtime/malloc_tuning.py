@@ -12,15 +12,15 @@ import ctypes
 import gc
 import resource
 
-LOOK_S = 10.0
-QUIET_CPU_S = 0.2  # A process that uses less CPU time than this per LOOK_S is idle.
+POLL_PERIOD_S = 10.0
+QUIET_CPU_S = 0.2  # A process that uses less CPU time than this per POLL_PERIOD_S is idle.
 
 _new_bytearray = ctypes.pythonapi.PyByteArray_FromStringAndSize
 _new_bytearray.argtypes = (ctypes.c_char_p, ctypes.c_ssize_t)
 _new_bytearray.restype = ctypes.py_object
 
 
-def unfilled(length: int) -> bytearray:
+def uninitialized_buffer(length: int) -> bytearray:
     """Return an uninitialised buffer, which the caller must overwrite completely.
 
     Zeroing the buffer would cost about 5% of the time of a streaming write.
@@ -39,7 +39,7 @@ async def trim_heap_when_idle() -> None:
     """Release free heap memory to the system after each busy period, forever."""
     before, busy = cpu_s(), True
     while True:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_PERIOD_S)
         now = cpu_s()
         quiet, before = now - before < QUIET_CPU_S, now
         if quiet and busy:

@@ -15,7 +15,7 @@ from core.errors import Unavailable, failure_reason
 from core.installation import Installation
 from core.runtime.command import run
 
-NAMED = Path("/run/netns")  # Directory used by `ip netns`.
+NETNS_DIR = Path("/run/netns")  # Directory used by `ip netns`.
 DIGITS = 8
 TRIES = 20
 RETRY_S = 0.05
@@ -32,9 +32,9 @@ def host_namespace(installation: Installation) -> str:
 
 def list_namespaces(prefix: str) -> list[str]:
     """Return the existing namespaces that are named `prefix` or `prefix-*`."""
-    if not NAMED.is_dir():
+    if not NETNS_DIR.is_dir():
         return []
-    existing = (entry.name for entry in NAMED.iterdir())
+    existing = (entry.name for entry in NETNS_DIR.iterdir())
     return sorted(name for name in existing if name == prefix or name.startswith(f"{prefix}-"))
 
 
@@ -45,16 +45,16 @@ async def ensure(name: str) -> None:
         NotFound: A required command is not installed (code "NoTool").
         Unavailable: A command failed.
     """
-    if not (NAMED / name).exists():
+    if not (NETNS_DIR / name).exists():
         try:
             await _run("ip", "netns", "add", name)
         except Unavailable:
             # Another process may be creating it concurrently.
-            if not (NAMED / name).exists():
+            if not (NETNS_DIR / name).exists():
                 raise
     for attempt in range(TRIES):
         try:
-            await _run("nsenter", f"--net={NAMED / name}", "ip", "link", "set", "lo", "up")
+            await _run("nsenter", f"--net={NETNS_DIR / name}", "ip", "link", "set", "lo", "up")
         except Unavailable:
             if attempt == TRIES - 1:
                 raise
@@ -70,7 +70,7 @@ async def remove(name: str) -> None:
         NotFound: `ip` is not installed (code "NoTool").
         Unavailable: The command failed.
     """
-    if (NAMED / name).exists():
+    if (NETNS_DIR / name).exists():
         await _run("ip", "netns", "del", name)
 
 

@@ -24,10 +24,10 @@ from core.errors import NotFound, Unavailable
 
 OUTPUT_BYTES_MAX = 64 << 10
 NOBODY = 65_534
-KEPT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
+ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 
 
-class Bounds(NamedTuple):
+class ResourceLimits(NamedTuple):
     """Resource limits of a sandboxed command.
 
     Wall-clock and CPU time are in seconds; memory and per-file size are in bytes.
@@ -51,7 +51,7 @@ class Outcome(NamedTuple):
 
 def find_tool(tool: str) -> str:
     """Return the path of a system command, or raise NotFound("NoTool")."""
-    path = shutil.which(tool, path=KEPT["PATH"])
+    path = shutil.which(tool, path=ENVIRONMENT["PATH"])
     if path is None:
         raise NotFound("NoTool", f"{tool} is not installed")
     return path
@@ -61,14 +61,14 @@ NAMESPACES = ("--net", "--ipc", "--pid", "--fork", "--kill-child")
 
 
 @functools.cache
-def walls(*, root: bool) -> tuple[str, ...]:
+def namespace_prefix(*, root: bool) -> tuple[str, ...]:
     """Return the `unshare` command prefix, or () if the kernel denies namespaces."""
     command = (find_tool("unshare"), *(() if root else ("--user",)), *NAMESPACES)
     status = os.spawnv(os.P_WAIT, command[0], [*command, "true"])  # noqa: S606 - deliberately no shell
     return command if status == 0 else ()
 
 
-def cage(resource_limits: Bounds, *, root: bool) -> list[str]:
+def sandbox_prefix(resource_limits: ResourceLimits, *, root: bool) -> list[str]:
     """Return the command prefix that runs a command in the sandbox."""
     limits = [
         find_tool("prlimit"),
@@ -80,7 +80,7 @@ def cage(resource_limits: Bounds, *, root: bool) -> list[str]:
         "--",
     ]
     if not root:
-        return [*walls(root=root), *limits]
+        return [*namespace_prefix(root=root), *limits]
     drop_privileges = [
         find_tool("setpriv"),
         f"--reuid={NOBODY}",
@@ -88,10 +88,12 @@ def cage(resource_limits: Bounds, *, root: bool) -> list[str]:
         "--clear-groups",
     ]
     drop_capabilities = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
-    return [*walls(root=root), *drop_privileges, *drop_capabilities, *limits]
+    return [*namespace_prefix(root=root), *drop_privileges, *drop_capabilities, *limits]
 
 
-async def run(command: Sequence[str], files: Sequence[int], resource_limits: Bounds) -> Outcome:
+async def run(
+    command: Sequence[str], files: Sequence[int], resource_limits: ResourceLimits
+) -> Outcome:
     """Run a command in the sandbox.
 
     The command inherits the descriptors in `files` under the same numbers.
@@ -100,7 +102,11 @@ async def run(command: Sequence[str], files: Sequence[int], resource_limits: Bou
         NotFound: A required command is not installed (code "NoTool").
         Unavailable: The process cannot be started.
     """
-    full = [*cage(resource_limits, root=os.geteuid() == 0), find_tool(command[0]), *command[1:]]
+    full = [
+        *sandbox_prefix(resource_limits, root=os.geteuid() == 0),
+        find_tool(command[0]),
+        *command[1:],
+    ]
     try:
         process = await asyncio.create_subprocess_exec(
             *full,
@@ -108,7 +114,7 @@ async def run(command: Sequence[str], files: Sequence[int], resource_limits: Bou
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
             pass_fds=tuple(files),
-            env=KEPT,
+            env=ENVIRONMENT,
             cwd="/",
             start_new_session=True,
         )

@@ -19,8 +19,8 @@ from core.sql import rows
 from core.sql.columns import number_column, object_column
 from core.sql.database import Connection, Database, after_commit
 
-KEPT = 1000  # Changes retained. A waiter that is further behind always reloads.
-SWEPT = 100  # Old changes are purged once per this many changes.
+CHANGES_MAX = 1000  # Changes retained. A waiter that is further behind always reloads.
+PURGE_EVERY = 100  # Old changes are purged once per this many changes.
 
 
 class Change(NamedTuple):
@@ -41,11 +41,11 @@ class ChangeLog:
     """One process's view of a service's change log. `feed` wakes the waiters in this process."""
 
     def __init__(self, database: Database, table: sa.Table) -> None:
-        self.feed = Notifier()
+        self.notifier = Notifier()
         self._database = database
         self._table = table
         self._last = sa.select(sa.func.max(table.c.number))
-        self._changes: deque[Change] = deque(maxlen=KEPT)
+        self._changes: deque[Change] = deque(maxlen=CHANGES_MAX)
         self._since = 0  # All changes after this number are cached.
         self._mark = -1  # The feed's mark at the last read.
         self._reading = asyncio.Lock()
@@ -61,12 +61,12 @@ class ChangeLog:
         """
         number = await self.last(db) + 1
         await rows.insert(db, self._table, {"number": number, "resource_ids": sorted(resource_ids)})
-        if number % SWEPT == 0:
-            await rows.delete(db, self._table, self._table.c.number <= number - KEPT)
-        after_commit(db, self._table.name, self.feed.wake)
+        if number % PURGE_EVERY == 0:
+            await rows.delete(db, self._table, self._table.c.number <= number - CHANGES_MAX)
+        after_commit(db, self._table.name, self.notifier.wake)
         return number
 
-    async def concerns(self, last_seen: int, resource_ids: frozenset[str]) -> bool:
+    async def has_changed(self, last_seen: int, resource_ids: frozenset[str]) -> bool:
         """Return True if any of the resources may have changed since a change number."""
         await self._read()
         return last_seen < self._since or any(
@@ -78,9 +78,9 @@ class ChangeLog:
     async def _read(self) -> None:
         """Load new changes, once for all waiters that were woken together."""
         async with self._reading:
-            if self._mark == self.feed.mark and self._database.sqlite:
+            if self._mark == self.notifier.mark and self._database.sqlite:
                 return  # With SQLite, no other process writes.
-            mark, table = self.feed.mark, self._table
+            mark, table = self.notifier.mark, self._table
             last_cached = self._changes[-1].number if self._changes else self._since
             async with self._database.read() as db:
                 statement = sa.select(table).where(table.c.number > last_cached)
@@ -92,6 +92,6 @@ class ChangeLog:
                 self._since = change_rows[-1]["number"]
                 return
             for row in change_rows:
-                if len(self._changes) == KEPT:
+                if len(self._changes) == CHANGES_MAX:
                     self._since = self._changes[0].number
                 self._changes.append(Change(row["number"], frozenset(row["resource_ids"])))

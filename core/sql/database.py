@@ -41,18 +41,18 @@ WRITE = "ringstack_write"
 ALTER = "ringstack_alter"
 AFTER = "ringstack_after"
 CHANGED = "ringstack_changed"
-HAPPENED = "ringstack_happened"
+EVENTS = "ringstack_happened"
 ADVISORY_LOCK = 0x52_49_4E_47  # Arbitrary application-specific lock ID.
 SERVER_US = "(extract(epoch from clock_timestamp()) * 1000000)::bigint"
-CLOCK_OLD_S = 5.0
+CLOCK_MAX_AGE_S = 5.0
 # Error codes that mean the database is unavailable, rather than that the statement is wrong.
 # SQLite: locked, I/O error, full, cannot open. PostgreSQL: connection, resources, operator
 # intervention, system error.
-SQLITE_AWAY = frozenset({5, 6, 10, 13, 14})
+SQLITE_UNAVAILABLE = frozenset({5, 6, 10, 13, 14})
 POSTGRESQL_FULL = "53100"
-FULL = "The disk of the cloud's database is full: remove something, then try again."
-AWAY = "The database cannot be used for now. Please try again later."
-POSTGRESQL_AWAY = frozenset({"08", "53", "57", "58"})
+FULL_MESSAGE = "The disk of the cloud's database is full: remove something, then try again."
+UNAVAILABLE_MESSAGE = "The database cannot be used for now. Please try again later."
+POSTGRESQL_UNAVAILABLE = frozenset({"08", "53", "57", "58"})
 POSTGRESQL_READ_ONLY = "25006"  # A standby, or a primary during a switchover.
 # These timeouts ensure that a disconnected or frozen client blocks other writers for only a few
 # seconds.
@@ -65,7 +65,7 @@ POSTGRESQL_SETTINGS = {
 
 Connection = AsyncConnection
 Changes = Mapping[str, set[str]]  # Changed IDs by resource type.
-Account = Callable[[AsyncConnection, Changes], Awaitable[None]]
+AccountingHook = Callable[[AsyncConnection, Changes], Awaitable[None]]
 Connect = Callable[[str], Awaitable[aiosqlite.Connection]]
 # Called at the start of each write transaction of a task. It raises if the task may no longer write
 # (see core/jobs/attempt.py).
@@ -85,8 +85,8 @@ def after_commit(db: Connection, name: str, wake: Callable[[], None]) -> None:
 def changed(db: Connection, kind: str, *names: str) -> None:
     """Mark resources as changed in this write transaction.
 
-    `kind` is a resource type such as `server` or `volume`. The hooks in `Database.accounts` process
-    the changes just before commit.
+    `kind` is a resource type such as `server` or `volume`. The hooks in `Database.accounting_hooks`
+    process the changes just before commit.
     """
     db.info[CHANGED].setdefault(kind, set()).update(names)
 
@@ -98,28 +98,32 @@ class ResourceEvent(NamedTuple):
     """
 
     kind: str
-    what: str
+    action: str
     row: Mapping[str, Any]
 
 
-def happened(db: Connection, kind: str, action: str, row: Mapping[str, Any]) -> None:
+def record_event(db: Connection, kind: str, action: str, row: Mapping[str, Any]) -> None:
     """Record a resource event in this write transaction.
 
-    The hooks in `Database.accounts` read it with `happenings` just before commit.
+    The hooks in `Database.accounting_hooks` read it with `happenings` just before commit.
     """
-    db.info[HAPPENED].append(ResourceEvent(kind, action, row))
+    db.info[EVENTS].append(ResourceEvent(kind, action, row))
 
 
-def happenings(db: Connection) -> list[ResourceEvent]:
+def recorded_events(db: Connection) -> list[ResourceEvent]:
     """Return the resource events of this write transaction, in order."""
-    return list(db.info[HAPPENED])
+    return list(db.info[EVENTS])
 
 
-def is_away(error: sa.exc.DBAPIError) -> bool:
+def is_unavailable(error: sa.exc.DBAPIError) -> bool:
     """Return True if the error means that the database is temporarily unavailable."""
     number = getattr(error.orig, "sqlite_errorcode", 0) & 0xFF
     state = getattr(error.orig, "sqlstate", None) or ""
-    unavailable = number in SQLITE_AWAY or state[:2] in POSTGRESQL_AWAY or state == POSTGRESQL_READ_ONLY
+    unavailable = (
+        number in SQLITE_UNAVAILABLE
+        or state[:2] in POSTGRESQL_UNAVAILABLE
+        or state == POSTGRESQL_READ_ONLY
+    )
     # asyncpg raises InternalError on a connection whose operation was interrupted.
     return error.connection_invalidated or unavailable or isinstance(error, sa.exc.InternalError)
 
@@ -131,7 +135,7 @@ def is_full(error: Exception) -> bool:
     return number == sqlite3.SQLITE_FULL or getattr(cause, "sqlstate", None) == POSTGRESQL_FULL
 
 
-TOGETHER: ContextVar[AsyncConnection | None] = ContextVar("together", default=None)
+SHARED_TRANSACTION: ContextVar[AsyncConnection | None] = ContextVar("together", default=None)
 
 
 class Database:
@@ -156,9 +160,9 @@ class Database:
         self.outages = OutageTracker()
         # Accounting hooks. Each runs inside a write transaction, just before commit, and receives
         # the IDs passed to `changed`.
-        self.accounts: list[Account] = []
+        self.accounting_hooks: list[AccountingHook] = []
         # Hooks awaited after each commit, before the writer continues.
-        self.committed: list[Callable[[], Awaitable[None]]] = []
+        self.commit_hooks: list[Callable[[], Awaitable[None]]] = []
         if self.sqlite:
             sa.event.listen(self.engine.sync_engine, "connect", _prepare_sqlite)
             sa.event.listen(self.engine.sync_engine, "begin", _begin_sqlite)
@@ -189,18 +193,18 @@ class Database:
                 connected = True
                 yield connection
         except Exception as error:
-            if connected and not (isinstance(error, sa.exc.DBAPIError) and is_away(error)):
+            if connected and not (isinstance(error, sa.exc.DBAPIError) and is_unavailable(error)):
                 raise
             log.warning("the database cannot be used: %r", getattr(error, "orig", error))
             if self._clock.is_set:
                 now_us = self._clock.now_us()
                 self.outages.record(now_us, now_us)
             if is_full(error):
-                raise Full("DatabaseFull", FULL) from error
-            raise Unavailable("DatabaseAway", AWAY) from error
+                raise Full("DatabaseFull", FULL_MESSAGE) from error
+            raise Unavailable("DatabaseAway", UNAVAILABLE_MESSAGE) from error
 
     @contextlib.asynccontextmanager
-    async def together(self) -> AsyncIterator[AsyncConnection]:
+    async def shared_transaction(self) -> AsyncIterator[AsyncConnection]:
         """Open a write transaction that all of this task's reads and writes join.
 
         One service can thus call another as a client would, and commit or roll back the combined
@@ -210,15 +214,17 @@ class Database:
         wait for anything except the database.
         """
         async with self.write() as connection:
-            token = TOGETHER.set(connection)
+            token = SHARED_TRANSACTION.set(connection)
             try:
                 yield connection
             finally:
-                TOGETHER.reset(token)
+                SHARED_TRANSACTION.reset(token)
 
     def _shared(self) -> AsyncConnection | None:
         """Return the connection of this task's enclosing `together` block, or None."""
-        connection = TOGETHER.get()  # Child tasks inherit the variable and may outlive the block.
+        connection = (
+            SHARED_TRANSACTION.get()
+        )  # Child tasks inherit the variable and may outlive the block.
         is_current = (
             connection is not None
             and not connection.closed
@@ -235,7 +241,7 @@ class Database:
         async with Span("read", "database"), self._connected() as connection:
             if not self.sqlite:
                 await connection.execution_options(isolation_level="REPEATABLE READ")
-                if self._clock.age_s() > CLOCK_OLD_S:
+                if self._clock.age_s() > CLOCK_MAX_AGE_S:
                     await self._sync_clock(connection)
             yield connection
 
@@ -251,7 +257,7 @@ class Database:
                 may have been committed.
         """
         if (shared := self._shared()) is not None:
-            before = len(resource_events := shared.info[HAPPENED])
+            before = len(resource_events := shared.info[EVENTS])
             try:
                 async with shared.begin_nested():
                     yield shared
@@ -266,7 +272,7 @@ class Database:
             await connection.execution_options(**{WRITE: True})
             connection.info[AFTER] = after = dict[str, Callable[[], None]]()
             connection.info[CHANGED] = changes = dict[str, set[str]]()
-            connection.info[HAPPENED] = resource_events = list[ResourceEvent]()
+            connection.info[EVENTS] = resource_events = list[ResourceEvent]()
             self._writer = asyncio.current_task()
             try:
                 async with connection.begin():
@@ -277,18 +283,18 @@ class Database:
                     if (guard := GUARD.get()) is not None:
                         await guard(connection)
                     yield connection
-                    for account_hook in self.accounts if changes or resource_events else ():
-                        await self._account(account_hook, connection, changes)
+                    for account_hook in self.accounting_hooks if changes or resource_events else ():
+                        await self._run_accounting_hook(account_hook, connection, changes)
                     await self._check_open(connection)
             finally:
                 self._writer = None
         for wake in after.values():
             wake()
-        for commit_hook in self.committed:
+        for commit_hook in self.commit_hooks:
             await commit_hook()
 
-    async def _account(
-        self, account_hook: Account, connection: AsyncConnection, changes: Changes
+    async def _run_accounting_hook(
+        self, account_hook: AccountingHook, connection: AsyncConnection, changes: Changes
     ) -> None:
         """Run an accounting hook in a savepoint.
 
@@ -298,7 +304,7 @@ class Database:
             async with connection.begin_nested():
                 await account_hook(connection, changes)
         except Exception as error:
-            if isinstance(error, sa.exc.DBAPIError) and is_away(error):
+            if isinstance(error, sa.exc.DBAPIError) and is_unavailable(error):
                 raise
             await self._check_open(connection)
             log.exception("the accounting hook failed for %s", ", ".join(sorted(changes)))
@@ -312,7 +318,7 @@ class Database:
         if self.sqlite:
             raw = await connection.get_raw_connection()
             if not getattr(raw.driver_connection, "in_transaction", False):
-                raise Unavailable("DatabaseAway", AWAY)
+                raise Unavailable("DatabaseAway", UNAVAILABLE_MESSAGE)
 
     @contextlib.asynccontextmanager
     async def alter(self) -> AsyncIterator[AsyncConnection]:
@@ -334,7 +340,9 @@ class Database:
             try:
                 async with connection.begin():
                     yield connection
-                    violations = (await connection.exec_driver_sql("PRAGMA foreign_key_check")).all()
+                    violations = (
+                        await connection.exec_driver_sql("PRAGMA foreign_key_check")
+                    ).all()
                     if violations:
                         tables = ", ".join(sorted({str(row[0]) for row in violations}))
                         raise Corrupt(

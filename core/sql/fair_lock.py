@@ -11,7 +11,7 @@ from collections import deque
 from contextvars import ContextVar
 
 # The requester on whose behalf the task runs.
-ASKER: ContextVar[str] = ContextVar("asker", default="")
+REQUESTER: ContextVar[str] = ContextVar("asker", default="")
 
 
 class FairLock:
@@ -27,18 +27,18 @@ class FairLock:
             self._free -= 1
             return
         waiter = asyncio.get_running_loop().create_future()
-        self._waiting.setdefault(ASKER.get(), deque()).append(waiter)
+        self._waiting.setdefault(REQUESTER.get(), deque()).append(waiter)
         try:
             await waiter
         except asyncio.CancelledError:
             if not waiter.cancelled():  # The lock had already been granted.
-                self._pass_on()
+                self._release()
             raise
 
     async def __aexit__(self, *_: object) -> None:
-        self._pass_on()
+        self._release()
 
-    def _pass_on(self) -> None:
+    def _release(self) -> None:
         while self._waiting:
             requester = next(iter(self._waiting))
             waiters = self._waiting.pop(requester)

@@ -13,7 +13,7 @@ from core.sql.database import Connection
 from core.sql.states import Step
 
 Row = dict[str, Any]
-ROWS_AT_ONCE = 200
+BATCH_ROWS = 200
 
 
 async def fetch_one(
@@ -34,9 +34,9 @@ async def fetch_all(
     result = await db.execute(statement, values)
     names = tuple(result.keys())
     all_rows: list[Row] = []
-    while batch := result.fetchmany(ROWS_AT_ONCE):
+    while batch := result.fetchmany(BATCH_ROWS):
         all_rows += [dict(zip(names, row, strict=True)) for row in batch]
-        if len(batch) == ROWS_AT_ONCE:
+        if len(batch) == BATCH_ROWS:
             await asyncio.sleep(0)
     return all_rows
 
@@ -72,11 +72,11 @@ async def filter_in(
     db: Connection, table: sa.Table, column: str, values: Iterable[str], *order: str
 ) -> list[Row]:
     """Return the rows whose `column` is in `values`, sorted by the `order` columns."""
-    return await fetch_all(db, _among(table, column, order), {"among": list(values)})
+    return await fetch_all(db, _select_in(table, column, order), {"among": list(values)})
 
 
 @cache
-def _among(table: sa.Table, column: str, order: tuple[str, ...]) -> sa.Select[Any]:
+def _select_in(table: sa.Table, column: str, order: tuple[str, ...]) -> sa.Select[Any]:
     values: sa.BindParameter[Any] = sa.bindparam("among", expanding=True)
     statement = sa.select(table).where(table.c[column].in_(values))
     return statement.order_by(*(table.c[name] for name in order))
@@ -119,7 +119,9 @@ async def update_where(
     return int((await db.execute(sa.update(table).where(*conditions).values(changes))).rowcount)
 
 
-async def transition(db: Connection, table: sa.Table, row_id: str, event: Step, changes: Row) -> bool:
+async def transition(
+    db: Connection, table: sa.Table, row_id: str, event: Step, changes: Row
+) -> bool:
     """Apply a status transition and `changes` to a row if its status allows it.
 
     Returns:

@@ -20,16 +20,16 @@ from typing import Any
 import aiosqlite
 import sqlalchemy as sa
 
-from core.real import worked_s
+from core.real import thread_cpu_s
 
 BEGIN_TO_WRITE = "BEGIN IMMEDIATE"
-WAITING = {"commit", "close"}
+BLOCKING_CALLS = {"commit", "close"}
 CHUNK_ROWS = 64
 # Calls between yields: about four per statement, a few milliseconds in total.
-CALLS_AT_ONCE = 64
-ROWS_AT_ONCE = 200  # Takes about a millisecond for wide rows.
+CALLS_PER_YIELD = 64
+BATCH_ROWS = 200  # Takes about a millisecond for wide rows.
 READ_S = 0.02  # Longest time for which a SELECT may block the event loop.
-LOOK_STEPS = 1000  # SQLite VM instructions between clock checks.
+PROGRESS_STEPS = 1000  # SQLite VM instructions between clock checks.
 THREAD_STEPS = (
     # VM instructions between cancellation checks in the thread. Each check needs the GIL.
     50_000
@@ -50,11 +50,11 @@ class Connection(aiosqlite.Connection):
         of_cursor = isinstance(cursor, sqlite3.Cursor)
         if name.startswith("execute"):
             self._select = args if args[0].startswith("SELECT") else ()
-        blocks = args[:1] == (BEGIN_TO_WRITE,) or (name in WAITING and not of_cursor)
+        blocks = args[:1] == (BEGIN_TO_WRITE,) or (name in BLOCKING_CALLS and not of_cursor)
         if blocks or self._queued:
             return await self._in_thread(partial(fn, *args, **kwargs))
         self._calls += 1
-        if self._calls % CALLS_AT_ONCE == 0:
+        if self._calls % CALLS_PER_YIELD == 0:
             await asyncio.sleep(0)
         if self._select and name == "execute":
             return await self._read(partial(fn, *args))
@@ -71,23 +71,23 @@ class Connection(aiosqlite.Connection):
 
     async def _read(self, execute: Callable[[], Any]) -> Any:
         """Start a SELECT inline, falling back to the thread if it is slow."""
-        result = self._briefly(execute)
-        return await self._at_length(execute) if result is None else result
+        result = self._read_inline(execute)
+        return await self._read_in_thread(execute) if result is None else result
 
     async def _rows(self, cursor: sqlite3.Cursor) -> Any:
         """Fetch all rows in batches, rerunning the SELECT in the thread if it is slow."""
         all_rows: list[Any] = []
-        while (batch := self._briefly(partial(cursor.fetchmany, ROWS_AT_ONCE))) is not None:
+        while (batch := self._read_inline(partial(cursor.fetchmany, BATCH_ROWS))) is not None:
             all_rows += batch
-            if len(batch) < ROWS_AT_ONCE:
+            if len(batch) < BATCH_ROWS:
                 return all_rows
             await asyncio.sleep(0)
-        return await self._at_length(lambda: cursor.execute(*self._select).fetchall())
+        return await self._read_in_thread(lambda: cursor.execute(*self._select).fetchall())
 
-    def _briefly(self, read: Callable[[], Any]) -> Any:
+    def _read_inline(self, read: Callable[[], Any]) -> Any:
         """Run a read inline and return its result, or None if it was interrupted."""
         self._until_s = 0.0
-        self._conn.set_progress_handler(self._is_late, LOOK_STEPS)
+        self._conn.set_progress_handler(self._is_late, PROGRESS_STEPS)
         try:
             return read()
         except sqlite3.OperationalError as error:
@@ -102,10 +102,10 @@ class Connection(aiosqlite.Connection):
 
         Timing starts at the first check, because most statements finish before it.
         """
-        self._until_s = self._until_s or worked_s() + READ_S
-        return worked_s() > self._until_s
+        self._until_s = self._until_s or thread_cpu_s() + READ_S
+        return thread_cpu_s() > self._until_s
 
-    async def _at_length(self, read: Callable[[], Any]) -> Any:
+    async def _read_in_thread(self, read: Callable[[], Any]) -> Any:
         """Run a read in the thread, interrupting it if the caller is cancelled."""
         raw_connection, abandoned = self._conn, False
 

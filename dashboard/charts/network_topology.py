@@ -24,7 +24,7 @@ class TopologyNode(NamedTuple):
     kind: str
     id: str
     name: str
-    places: Mapping[str, Sequence[str]]
+    addresses_by_network: Mapping[str, Sequence[str]]
 
 
 class Row(NamedTuple):
@@ -59,7 +59,7 @@ class Row(NamedTuple):
         """All IP addresses of the resource."""
         return [
             address
-            for network_addresses in self.node.places.values()
+            for network_addresses in self.node.addresses_by_network.values()
             for address in network_addresses
         ]
 
@@ -78,7 +78,9 @@ def topology_nodes(
     addresses_by_device: dict[str, dict[str, list[str]]] = {}
     for port in ports:
         if port["device_owner"].startswith(("compute:", "network:router_interface")):
-            addresses = addresses_by_device.setdefault(port["device_id"], {}).setdefault(port["network_id"], [])
+            addresses = addresses_by_device.setdefault(port["device_id"], {}).setdefault(
+                port["network_id"], []
+            )
             addresses += [fixed_ip["ip_address"] for fixed_ip in port["fixed_ips"]]
     for router in routers:
         gateway = router["external_gateway_info"]
@@ -98,7 +100,9 @@ def topology_nodes(
     ]
     for kind, devices in (("router", routers), ("server", servers)):
         nodes += [
-            TopologyNode(kind, device["id"], device["name"], addresses_by_device.get(device["id"], {}))
+            TopologyNode(
+                kind, device["id"], device["name"], addresses_by_device.get(device["id"], {})
+            )
             for device in devices
         ]
     return nodes
@@ -113,13 +117,15 @@ def ordered(nodes: Sequence[TopologyNode]) -> list[TopologyNode]:
     sorted_nodes = sorted(
         nodes, key=lambda node: (kinds.index(node.kind), node.name.casefold(), node.id)
     )
-    networks = [node for node in sorted_nodes if node.id in node.places]
+    networks = [node for node in sorted_nodes if node.id in node.addresses_by_network]
     network_index = {network.id: index for index, network in enumerate(networks)}
     groups: list[list[TopologyNode]] = [[network] for network in networks]
     unattached: list[TopologyNode] = []
     for node in sorted_nodes:
         if node.id not in network_index:
-            network_indexes = [network_index[name] for name in node.places if name in network_index]
+            network_indexes = [
+                network_index[name] for name in node.addresses_by_network if name in network_index
+            ]
             (groups[max(network_indexes)] if network_indexes else unattached).append(node)
     return [node for group in groups for node in group] + unattached
 
@@ -127,8 +133,15 @@ def ordered(nodes: Sequence[TopologyNode]) -> list[TopologyNode]:
 def layout(nodes: Sequence[TopologyNode]) -> list[Row]:
     """Return the rows of the diagram from top to bottom."""
     rows = ordered(nodes)
-    first = {node.id: index for index, node in enumerate(rows) if node.id in node.places}
-    last = {name: index for index, node in enumerate(rows) for name in node.places if name in first}
+    first = {
+        node.id: index for index, node in enumerate(rows) if node.id in node.addresses_by_network
+    }
+    last = {
+        name: index
+        for index, node in enumerate(rows)
+        for name in node.addresses_by_network
+        if name in first
+    }
     lanes: dict[str, int] = {}
     lane_ends: list[int] = []  # For each lane, the last row of its current network.
     for name, start in first.items():
@@ -139,7 +152,7 @@ def layout(nodes: Sequence[TopologyNode]) -> list[Row]:
     open_lanes: set[int] = set()  # Lanes that continue from this row to the next.
     for index, node in enumerate(rows):
         above = tuple(sorted(open_lanes))
-        dots = {name: lanes[name] for name in node.places if name in lanes}
+        dots = {name: lanes[name] for name in node.addresses_by_network if name in lanes}
         open_lanes |= set(dots.values())
         open_lanes -= {lane for name, lane in dots.items() if last[name] == index}
         drawing.append(Row(node, above, tuple(sorted(open_lanes)), tuple(sorted(dots.values()))))

@@ -62,14 +62,21 @@ def ring(placement: Mapping[str, Any], *, small: bool = False) -> Drawing:
             name: {slice_index for replica, slice_index in placement[name] if replica == row}
             for name in ("missing", "next")
         }
-        marked["moving"] = {slice_index for replica, slice_index in placement["moving"] if replica == row}
+        marked["moving"] = {
+            slice_index for replica, slice_index in placement["moving"] if replica == row
+        }
         marked["next"] -= marked["moving"]
         special = marked["missing"] | marked["next"] | marked["moving"]
         settled = [
-            None if slice_index in special else device_id for slice_index, device_id in enumerate(row_devices)
+            None if slice_index in special else device_id
+            for slice_index, device_id in enumerate(row_devices)
         ]
         if small:
-            plain = {slice_index for slice_index, device_id in enumerate(settled) if device_id is not None}
+            plain = {
+                slice_index
+                for slice_index, device_id in enumerate(settled)
+                if device_id is not None
+            }
             strokes.append(Stroke(radius, width, "s3", dashes(plain, count)))
         for device in () if small else sorted(set(row_devices)):
             device_slices = {
@@ -148,7 +155,9 @@ class Chart(NamedTuple):
     future_s: float
 
 
-def space(history: Sequence[tuple[int, int, int]], full_in_s: float | None) -> Chart | None:
+def capacity_chart(
+    history: Sequence[tuple[int, int, int]], full_in_s: float | None
+) -> Chart | None:
     """Chart past and projected usage, or return None with under two days of history."""
     if not history or history[-1][0] - history[0][0] < CHART_S_MIN * 1e6:
         return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-WIDE, HIGH = 168, 32  # Size of a node in pixels.
+NODE_WIDTH, NODE_HEIGHT = 168, 32  # Size of a node in pixels.
 NAME_CHARS = 18
 NODES_MAX = 60
 
@@ -20,7 +20,7 @@ class NodePosition(NamedTuple):
     status: str
 
 
-class Layers(NamedTuple):
+class GraphLayout(NamedTuple):
     """Graph layout: the node positions and the SVG paths of the edges."""
 
     width: int
@@ -29,7 +29,7 @@ class Layers(NamedTuple):
     lines: list[str]
 
 
-def layout(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
+def layout(resources: Sequence[Mapping[str, Any]]) -> GraphLayout | None:
     """Lay out the resources listed by the Orchestration API.
 
     Return None for fewer than two resources or more than `NODES_MAX`.
@@ -44,12 +44,14 @@ def layout(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
     columns = _columns(dependencies)
     rows: dict[str, int] = {}
     for column in columns:
-        heights = [(_height(dependencies[name], rows, index), name) for index, name in enumerate(column)]
+        heights = [
+            (_mean_row(dependencies[name], rows, index), name) for index, name in enumerate(column)
+        ]
         rows |= {name: row for row, (_, name) in enumerate(sorted(heights))}
     positions = {
         name: NodePosition(
-            10 + WIDE * index,
-            HIGH // 2 + HIGH * rows[name],
+            10 + NODE_WIDTH * index,
+            NODE_HEIGHT // 2 + NODE_HEIGHT * rows[name],
             name,
             name if len(name) <= NAME_CHARS else f"{name[: NAME_CHARS - 1]}…",
             str(by_name[name]["resource_status"]),
@@ -58,14 +60,19 @@ def layout(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
         for name in column
     }
     lines = [
-        _line(positions[dependency], positions[name])
+        _edge_path(positions[dependency], positions[name])
         for name in positions
         for dependency in sorted(_direct_dependencies(dependencies, name))
     ]
-    return Layers(WIDE * len(columns), HIGH * max(map(len, columns)), list(positions.values()), lines)
+    return GraphLayout(
+        NODE_WIDTH * len(columns),
+        NODE_HEIGHT * max(map(len, columns)),
+        list(positions.values()),
+        lines,
+    )
 
 
-def _height(dependencies: set[str], rows: Mapping[str, int], default: int) -> float:
+def _mean_row(dependencies: set[str], rows: Mapping[str, int], default: int) -> float:
     """Return the mean row of a resource's dependencies, or `default` if it has none."""
     dependency_rows = [rows[dependency] for dependency in dependencies if dependency in rows]
     return sum(dependency_rows) / len(dependency_rows) if dependency_rows else default
@@ -79,7 +86,9 @@ def _columns(dependencies: Mapping[str, set[str]]) -> list[list[str]]:
     depth: dict[str, int] = {}
     remaining = set(dependencies)
     while remaining:
-        ready = sorted(name for name in remaining if dependencies[name] <= depth.keys()) or sorted(remaining)
+        ready = sorted(name for name in remaining if dependencies[name] <= depth.keys()) or sorted(
+            remaining
+        )
         # Two template revisions can form a cycle; its members are placed together.
         for name in ready:
             depth[name] = max(
@@ -109,7 +118,7 @@ def _direct_dependencies(dependencies: Mapping[str, set[str]], name: str) -> set
     return dependencies[name] - indirect
 
 
-def _line(begin: NodePosition, end: NodePosition) -> str:
+def _edge_path(begin: NodePosition, end: NodePosition) -> str:
     """Return an SVG curve between two nodes that is horizontal at both ends."""
     middle = (begin.x + end.x) // 2
     return f"M{begin.x} {begin.y}C{middle} {begin.y} {middle} {end.y} {end.x} {end.y}"

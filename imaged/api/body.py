@@ -14,7 +14,7 @@ def decode_json(call: ApiRequest) -> Any:
     if not call.raw:
         raise bad_request("Body expected in request.")
     try:
-        return body.decoded(call.raw)
+        return body.decode_json(call.raw)
     except ValueError:
         raise bad_request("Malformed JSON in request body.") from None
 

@@ -12,11 +12,11 @@ from core.api.route import Route
 from core.sql.rows import Row
 from imaged import access, limits, quota, states
 from imaged.api.body import media_type
-from imaged.content import Contents
-from imaged.ingest.upload import Claim, Uploader
+from imaged.content import ImageStore
+from imaged.ingest.upload import UploadClaim, Uploader
 from imaged.service import STORE, Service
 
-OCTETS = "application/octet-stream"
+OCTET_STREAM = "application/octet-stream"
 RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 CONTENT_RANGE = re.compile(r"bytes (\d{1,18})-(\d{1,18})/(\d{1,18}|\*)")
 
@@ -68,9 +68,9 @@ def unsatisfiable(size: int) -> Fault:
 class Data:
     """Handlers for uploading, staging and downloading image data."""
 
-    def __init__(self, service: Service, image_store: Contents, uploader: Uploader) -> None:
+    def __init__(self, service: Service, image_store: ImageStore, uploader: Uploader) -> None:
         self._service = service
-        self._contents = image_store
+        self._image_store = image_store
         self._uploader = uploader
 
     def routes(self) -> list[Route]:
@@ -96,12 +96,12 @@ class Data:
         claim = await self._claim_image(call, states.UPLOADING, size)
         await self._uploader.stage(claim, aiter(call.request.body), size)
 
-    async def _claim_image(self, call: ApiRequest, status: str, size: int | None) -> Claim:
-        call.absence_is_open = True
-        if media_type(call) != OCTETS:
-            raise Fault(415, f"Content type must be {OCTETS}")
+    async def _claim_image(self, call: ApiRequest, status: str, size: int | None) -> UploadClaim:
+        call.not_found_is_public = True
+        if media_type(call) != OCTET_STREAM:
+            raise Fault(415, f"Content type must be {OCTET_STREAM}")
         async with self._service.database.write() as db:
-            image = await access.open_image(call, db)
+            image = await access.get_authorized_image(call, db)
             if image.row["status"] != states.QUEUED:
                 states.check_transition(image.row["status"], status)
                 raise conflict(f"Image {image.row['id']} already has data.")
@@ -110,7 +110,7 @@ class Data:
                 quota.quota_resource_for(status): quota.mib(size or 1),
             }
             await limits.check(db, call, image.row["owner"], requested_quota)
-            _check_described(image.row, status)
+            _check_formats_set(image.row, status)
             return await self._uploader.claim(db, image.row, status)
 
     async def download(self, call: ApiRequest) -> ApiResponse:
@@ -123,10 +123,10 @@ class Data:
             raise forbidden(
                 "The requested image has been deactivated. Image data download is forbidden."
             )
-        access.allow(call, image)
+        access.authorize(call, image)
         prefer = call.query.get("prefer")
         if prefer:
-            access.allow(call, image, "download_from_store")
+            access.authorize(call, image, "download_from_store")
             for store in prefer.split(","):
                 if store.strip() not in {STORE, ""}:
                     raise bad_request(f"Store '{store.strip()[:80]}' is not configured.")
@@ -139,7 +139,7 @@ class Data:
         byte_range = requested_range(
             row["size"], request.header("range"), request.header("content-range")
         )
-        headers = [("Content-Type", OCTETS), ("Accept-Ranges", "bytes")]
+        headers = [("Content-Type", OCTET_STREAM), ("Accept-Ranges", "bytes")]
         if row["checksum"]:
             headers.append(("Content-MD5", row["checksum"]))
         status = 200
@@ -147,7 +147,9 @@ class Data:
             last = byte_range.offset + byte_range.length - 1
             headers.append(("Content-Range", f"bytes {byte_range.offset}-{last}/{row['size']}"))
             status = 206
-        body: AsyncIterator[bytes] = self._contents.read(row["volume_id"], byte_range.offset, byte_range.length)
+        body: AsyncIterator[bytes] = self._image_store.read(
+            row["volume_id"], byte_range.offset, byte_range.length
+        )
         return ApiResponse(body, status, tuple(headers), byte_range.length)
 
 
@@ -168,7 +170,7 @@ def declared_size(call: ApiRequest) -> int | None:
     return int(text)
 
 
-def _check_described(row: Row, status: str) -> None:
+def _check_formats_set(row: Row, status: str) -> None:
     """Raise Fault 400 if a direct upload lacks the disk or container format."""
     if status == states.SAVING and not (row["disk_format"] and row["container_format"]):
         raise bad_request(

@@ -9,13 +9,13 @@ from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import Route
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged.api.metadefs import open_namespace, render_object, validated_body
+from imaged.api.metadefs import get_authorized_namespace, render_object, validated_body
 from imaged.metadefs import db as metadefs_db
 from imaged.metadefs.db import DEFINITIONS, OBJECT, PROPERTY, TAG
-from imaged.metadefs.schemas import CHECK_ATTRIBUTE, CHECK_OBJECT, CHECK_TAG, CHECK_TAGS
+from imaged.metadefs.schemas import CHECK_OBJECT, CHECK_PROPERTY, CHECK_TAG, CHECK_TAGS
 from imaged.service import Service
 
-TOP = "/v2/metadefs/namespaces/{namespace}"
+NAMESPACE_PATH = "/v2/metadefs/namespaces/{namespace}"
 
 
 class Definitions:
@@ -27,19 +27,19 @@ class Definitions:
 
     async def _list_definitions(self, call: ApiRequest, kind: str) -> tuple[Row, list[Row]]:
         async with self._database.read() as db:
-            namespace = await open_namespace(call, db)
+            namespace = await get_authorized_namespace(call, db)
             return namespace, await metadefs_db.list_definitions(db, namespace["id"], kind)
 
     async def _get_definition(self, call: ApiRequest, kind: str, name: str) -> tuple[Row, Row]:
         async with self._database.read() as db:
-            namespace = await open_namespace(call, db)
-            return namespace, await metadefs_db.definition(db, namespace, kind, name)
+            namespace = await get_authorized_namespace(call, db)
+            return namespace, await metadefs_db.get_definition(db, namespace, kind, name)
 
     async def _create_definition(
         self, call: ApiRequest, kind: str, body: dict[str, Any]
     ) -> tuple[Row, Row]:
         async with self._database.write() as db:
-            namespace = await open_namespace(call, db)
+            namespace = await get_authorized_namespace(call, db)
             return namespace, await self._add(db, namespace, kind, body)
 
     async def _add(self, db: Connection, namespace: Row, kind: str, body: dict[str, Any]) -> Row:
@@ -53,23 +53,23 @@ class Definitions:
         self, call: ApiRequest, kind: str, name: str, body: dict[str, Any]
     ) -> tuple[Row, Row]:
         async with self._database.write() as db:
-            namespace = await open_namespace(call, db)
-            old = await metadefs_db.definition(db, namespace, kind, name)
+            namespace = await get_authorized_namespace(call, db)
+            old = await metadefs_db.get_definition(db, namespace, kind, name)
             return namespace, await metadefs_db.replace_definition(
                 db, namespace, old, body, self._service.now_us()
             )
 
     async def _delete_definition(self, call: ApiRequest, kind: str, name: str) -> None:
         async with self._database.write() as db:
-            namespace = await open_namespace(call, db)
-            _check_open(namespace)
-            row = await metadefs_db.definition(db, namespace, kind, name)
+            namespace = await get_authorized_namespace(call, db)
+            _check_unprotected(namespace)
+            row = await metadefs_db.get_definition(db, namespace, kind, name)
             await metadefs_db.delete_definitions(db, DEFINITIONS.c.id == row["id"])
 
     async def _delete_all_definitions(self, call: ApiRequest, kind: str) -> None:
         async with self._database.write() as db:
-            namespace = await open_namespace(call, db, rule="delete_metadef_namespace")
-            _check_open(namespace)
+            namespace = await get_authorized_namespace(call, db, rule="delete_metadef_namespace")
+            _check_unprotected(namespace)
             await metadefs_db.delete_all_definitions(db, namespace["id"], kind)
 
 
@@ -77,7 +77,10 @@ class Objects(Definitions):
     """Handlers for `/v2/metadefs/namespaces/{namespace}/objects`."""
 
     def routes(self) -> list[Route]:
-        base_path, item_path = f"{TOP}/objects", f"{TOP}/objects/{{object_name}}"
+        base_path, item_path = (
+            f"{NAMESPACE_PATH}/objects",
+            f"{NAMESPACE_PATH}/objects/{{object_name}}",
+        )
         return [
             Route("GET", base_path, "get_metadef_objects", self.list),
             Route("POST", base_path, "add_metadef_object", self.create, 201),
@@ -126,7 +129,10 @@ class Properties(Definitions):
     """Handlers for `/v2/metadefs/namespaces/{namespace}/properties`."""
 
     def routes(self) -> list[Route]:
-        base_path, item_path = f"{TOP}/properties", f"{TOP}/properties/{{property_name}}"
+        base_path, item_path = (
+            f"{NAMESPACE_PATH}/properties",
+            f"{NAMESPACE_PATH}/properties/{{property_name}}",
+        )
         return [
             Route("GET", base_path, "get_metadef_properties", self.list),
             Route("POST", base_path, "add_metadef_property", self.create, 201),
@@ -146,10 +152,14 @@ class Properties(Definitions):
         name, kind = call.variables["property_name"], call.query.get("resource_type")
         if kind is not None:
             async with self._database.read() as db:
-                namespace = await open_namespace(call, db)
-                associations = await metadefs_db.associations(db, namespace["id"])
+                namespace = await get_authorized_namespace(call, db)
+                associations = await metadefs_db.list_associations(db, namespace["id"])
             prefix = next(
-                (association["prefix"] for association in associations if association["name"] == kind),
+                (
+                    association["prefix"]
+                    for association in associations
+                    if association["name"] == kind
+                ),
                 None,
             )
             if not prefix or not name.startswith(prefix):
@@ -164,14 +174,12 @@ class Properties(Definitions):
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a property."""
-        _, row = await self._create_definition(
-            call, PROPERTY, validated_body(call, CHECK_ATTRIBUTE)
-        )
+        _, row = await self._create_definition(call, PROPERTY, validated_body(call, CHECK_PROPERTY))
         return {"name": row["name"], **row["body"]}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a property."""
-        body = validated_body(call, CHECK_ATTRIBUTE)
+        body = validated_body(call, CHECK_PROPERTY)
         _, row = await self._replace_definition(
             call, PROPERTY, call.variables["property_name"], body
         )
@@ -190,7 +198,7 @@ class MetadefTags(Definitions):
     """Handlers for `/v2/metadefs/namespaces/{namespace}/tags`."""
 
     def routes(self) -> list[Route]:
-        base_path, item_path = f"{TOP}/tags", f"{TOP}/tags/{{tag_name}}"
+        base_path, item_path = f"{NAMESPACE_PATH}/tags", f"{NAMESPACE_PATH}/tags/{{tag_name}}"
         return [
             Route("GET", base_path, "get_metadef_tags", self.list),
             Route("POST", base_path, "add_metadef_tags", self.replace, 201),
@@ -214,7 +222,7 @@ class MetadefTags(Definitions):
             raise bad_request("A tag is given twice.")
         append = (call.request.header("x-openstack-append") or "").lower() in {"true", "1", "yes"}
         async with self._database.write() as db:
-            namespace = await open_namespace(call, db)
+            namespace = await get_authorized_namespace(call, db)
             if not append:
                 await metadefs_db.delete_all_definitions(db, namespace["id"], TAG)
             for name in names:
@@ -223,18 +231,18 @@ class MetadefTags(Definitions):
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one tag."""
-        return _tag((await self._get_definition(call, TAG, call.variables["tag_name"]))[1])
+        return _render_tag((await self._get_definition(call, TAG, call.variables["tag_name"]))[1])
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a tag."""
         body = {"name": call.variables["tag_name"]}
         CHECK_TAG(body, "")
-        return _tag((await self._create_definition(call, TAG, body))[1])
+        return _render_tag((await self._create_definition(call, TAG, body))[1])
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Rename a tag."""
         body = validated_body(call, CHECK_TAG)
-        return _tag(
+        return _render_tag(
             (await self._replace_definition(call, TAG, call.variables["tag_name"], body))[1]
         )
 
@@ -247,11 +255,11 @@ class MetadefTags(Definitions):
         await self._delete_all_definitions(call, TAG)
 
 
-def _tag(row: Row) -> dict[str, Any]:
+def _render_tag(row: Row) -> dict[str, Any]:
     return {"name": row["name"]}
 
 
-def _check_open(namespace: Row) -> None:
+def _check_unprotected(namespace: Row) -> None:
     if namespace["protected"]:
         raise forbidden(
             f"Metadata definition namespace {namespace['namespace']} is protected and cannot be "

@@ -40,7 +40,9 @@ class Images:
         ]
 
     def _render(self, call: ApiRequest, row: Row) -> dict[str, Any]:
-        return view.image(row, self._service.settings.property_protection, call.identity.roles)
+        return view.render_image(
+            row, self._service.settings.property_protection, call.identity.roles
+        )
 
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Return a page of the images visible to the caller."""
@@ -75,21 +77,21 @@ class Images:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one image."""
         async with self._database.read() as db:
-            image = await access.open_image(call, db)
+            image = await access.get_authorized_image(call, db)
         return self._render(call, image.row)
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update an image with a JSON patch."""
         changes = parse(media_type(call), decode_json(call))
         async with self._database.write() as db:
-            image = await access.open_image(call, db)
-            row = await registry.change(db, self._service, call, image, changes)
+            image = await access.get_authorized_image(call, db)
+            row = await registry.update(db, self._service, call, image, changes)
         return self._render(call, row)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an image. Its data is removed once no upload is in progress."""
         async with self._database.write() as db:
-            image = await access.open_image(call, db)
+            image = await access.get_authorized_image(call, db)
             if image.row["protected"]:
                 raise forbidden(f"Image {image.row['id']} is protected and cannot be deleted.")
             for name in image.row["properties"]:
@@ -104,14 +106,14 @@ class Images:
         """
         project_id, all_projects = call.identity.project_id, access.can_see_all_projects(call)
         async with self._database.read() as db:
-            image = await access.open_image(call, db)
+            image = await access.get_authorized_image(call, db)
             task_rows = await tasks.list_for_image(db, image.row["id"])
         visible_tasks = []
         for row in task_rows:
             if all_projects or row["owner"] == project_id:
-                visible_tasks.append(view.image_task(row))
+                visible_tasks.append(view.render_image_task(row))
             elif image.row["owner"] == project_id:
-                visible_tasks.append({**view.image_task(row), "input": {}})
+                visible_tasks.append({**view.render_image_task(row), "input": {}})
         return {"tasks": visible_tasks}
 
     async def deactivate(self, call: ApiRequest) -> None:
@@ -124,14 +126,14 @@ class Images:
 
     async def _set_status(self, call: ApiRequest, status: str, new_status: str) -> None:
         async with self._database.write() as db:
-            image = await access.open_image(call, db)
+            image = await access.get_authorized_image(call, db)
             if image.row["status"] == new_status:
                 return
             if image.row["status"] != status:
                 raise bad_request(
                     f"Image status transition from {image.row['status']} to {new_status} is not allowed"
                 )
-            await images.move(db, image.row, new_status, self._service.now_us())
+            await images.transition(db, image.row, new_status, self._service.now_us())
 
 
 def _link(fields: list[tuple[str, str]]) -> str:

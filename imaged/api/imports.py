@@ -31,8 +31,8 @@ from imaged.locations import Location
 from imaged.service import STORE, Service
 from volume.contract import BLOCK_STORAGE
 
-HEX = re.compile(r"[0-9a-f]{128}")
-WAIT = {DIRECT: states.UPLOADING, WEB: states.QUEUED, COPY: states.ACTIVE}
+SHA512_HEX = re.compile(r"[0-9a-f]{128}")
+REQUIRED_STATUS = {DIRECT: states.UPLOADING, WEB: states.QUEUED, COPY: states.ACTIVE}
 
 
 class Imports:
@@ -61,13 +61,13 @@ class Imports:
 
     async def start(self, call: ApiRequest) -> ApiResponse:
         """Start an import. The image's tasks report its progress."""
-        call.absence_is_open = True
+        call.not_found_is_public = True
         body = json_object(call)
-        method, url = _method(body)
+        method, url = _parse_method(body)
         async with self._database.read() as db:
             image = await access.find_visible_image(call, db)
-        _check_start(image.row, method)
-        access.allow(call, image, "copy_image" if method == COPY else None)
+        _check_importable(image.row, method)
+        access.authorize(call, image, "copy_image" if method == COPY else None)
         _check_stores(body, method)
         if method == COPY:
             async with self._database.write() as db:
@@ -75,7 +75,7 @@ class Imports:
             return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
         if method == WEB:
             self._check_url(url)
-        await self._queue(call, image, body)
+        await self._queue_import(call, image, body)
         return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
 
     def _check_url(self, url: str) -> None:
@@ -87,22 +87,28 @@ class Imports:
                 f"URI for web-download does not pass filtering: {url[:500]} ({error.message})"
             ) from None
 
-    async def _queue(self, call: ApiRequest, image: VisibleImage, body: dict[str, Any]) -> None:
-        task = self._task(call, tasks.IMAGE_IMPORT, image.row["id"], body)
+    async def _queue_import(
+        self, call: ApiRequest, image: VisibleImage, body: dict[str, Any]
+    ) -> None:
+        task = self._new_task_row(call, tasks.IMAGE_IMPORT, image.row["id"], body)
         async with self._database.write() as db:
             row = await images.get(db, image.row["id"])
             if row is None:
                 raise images.image_not_found(image.row["id"])
-            _check_start(row, body["method"]["name"])
+            _check_importable(row, body["method"]["name"])
             await limits.check(db, call, row["owner"], {quota.SIZE: quota.mib(row["size"] or 1)})
             await rows.insert(db, tasks.TABLE, task)
             changes = {"task_id": task["id"], "failed_import": ""}
-            await images.change(db, row, self._service.now_us(), **changes)
+            await images.update(db, row, self._service.now_us(), **changes)
             service, task_id = self._service, task["id"]
-            job = job_queue.job(service, job_queue.IMPORT, row["id"], row["owner"], task_id=task_id)
+            job = job_queue.create_job(
+                service, job_queue.IMPORT, row["id"], row["owner"], task_id=task_id
+            )
             await job_queue.add(db, service, job)
 
-    def _task(self, call: ApiRequest, kind: str, image_id: str, body: dict[str, Any]) -> Row:
+    def _new_task_row(
+        self, call: ApiRequest, kind: str, image_id: str, body: dict[str, Any]
+    ) -> Row:
         task_input = {"image_id": image_id, "import_req": body, "backend": [STORE]}
         return {
             **tasks.new_row(
@@ -126,7 +132,7 @@ class Imports:
             Fault: 409 if no boot form can be created.
         """
         async with self._database.read() as db:
-            image = await access.open_image(call, db)
+            image = await access.get_authorized_image(call, db)
         return locations.render_locations(
             await locations.wait_for_boot_form(self._service, image.row)
         )
@@ -138,14 +144,14 @@ class Imports:
         active once it has its contents. If the caller supplies a hash, the image becomes active
         only after verification.
         """
-        call.absence_is_open = True
+        call.not_found_is_public = True
         body = json_object(call)
         source = _parse_local_location(call, body)
-        validation = _validation(body)
-        await self._check_there(source)
+        validation = _parse_validation_hash(body)
+        await self._check_source_exists(source)
         async with self._database.write() as db:
-            image = await access.open_image(call, db)
-            await locations.begin(
+            image = await access.get_authorized_image(call, db)
+            await locations.start_clone(
                 db,
                 self._service,
                 image.row,
@@ -156,7 +162,7 @@ class Imports:
             )
         return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
 
-    async def _check_there(self, source: Location) -> None:
+    async def _check_source_exists(self, source: Location) -> None:
         """Raise Fault 400 early if the source volume or snapshot does not exist."""
         with suppress(NotFound):
             info = await self._service.volumes.describe(source.volume_id, of=BLOCK_STORAGE)
@@ -170,12 +176,12 @@ class Imports:
         The state is `ready`, `wanted` or `impossible`.
         """
         async with self._database.write() as db:
-            image = await access.open_image(call, db)
+            image = await access.get_authorized_image(call, db)
             row = image.row
             if row["status"] != states.ACTIVE:
                 raise conflict("The image is not active.")
             state = locations.boot_form_state(row, again=True)
-            if state == states.WANTED:
+            if state == states.REQUESTED:
                 await locations.request_boot_form(db, self._service, row)
         return {
             "boot_form": state,
@@ -185,7 +191,7 @@ class Imports:
     async def delete_from_store(self, call: ApiRequest) -> None:
         """Reject removing an image from a store, because there is only one store."""
         async with self._database.read() as db:
-            image = await access.open_image(call, db)
+            image = await access.get_authorized_image(call, db)
         if call.variables["store_id"] != STORE:
             raise conflict("The selected store is not available on this node.")
         if image.row["status"] not in states.READABLE:
@@ -195,7 +201,7 @@ class Imports:
         )
 
 
-def _method(body: dict[str, Any]) -> tuple[str, str]:
+def _parse_method(body: dict[str, Any]) -> tuple[str, str]:
     method = body.get("method")
     if not isinstance(method, dict):
         raise bad_request("Import request requires a 'method' field.")
@@ -212,13 +218,13 @@ def _method(body: dict[str, Any]) -> tuple[str, str]:
     return method["name"], url
 
 
-def _check_start(row: Row, method: str) -> None:
+def _check_importable(row: Row, method: str) -> None:
     status = row["status"]
     if status == states.ACTIVE and method != COPY:
         raise conflict("Image with status active cannot be target for import")
-    if status != WAIT[method]:
+    if status != REQUIRED_STATUS[method]:
         raise conflict(
-            f"Image needs to be in '{WAIT[method]}' state to use '{method}' method, and is in "
+            f"Image needs to be in '{REQUIRED_STATUS[method]}' state to use '{method}' method, and is in "
             f"'{status}'"
         )
     for name in ("container_format", "disk_format"):
@@ -259,7 +265,7 @@ def _parse_local_location(call: ApiRequest, body: dict[str, Any]) -> Location:
     return location
 
 
-def _validation(body: dict[str, Any]) -> str | None:
+def _parse_validation_hash(body: dict[str, Any]) -> str | None:
     validation_data = body.get("validation_data")
     if validation_data is None or validation_data == {}:
         return None
@@ -271,6 +277,6 @@ def _validation(body: dict[str, Any]) -> str | None:
     value = validation_data["os_hash_value"]
     if validation_data["os_hash_algo"] != HASH_ALGORITHM or not isinstance(value, str):
         raise bad_request(f"The hash algorithm must be {HASH_ALGORITHM}.")
-    if HEX.fullmatch(value.lower()) is None:
+    if SHA512_HEX.fullmatch(value.lower()) is None:
         raise bad_request("os_hash_value is not a hexadecimal SHA-512 digest.")
     return value.lower()

@@ -15,7 +15,7 @@ from core.sql.rows import Row
 from imaged import access
 from imaged.api import view
 from imaged.api.body import json_object
-from imaged.attributes import NAME_CHARS_MAX, TAG_COUNT_MAX, unique
+from imaged.attributes import NAME_CHARS_MAX, TAG_COUNT_MAX, unique_tags
 from imaged.db import images
 from imaged.db.images import MEMBERS, VisibleImage
 from imaged.service import Service
@@ -41,11 +41,11 @@ class Members:
             Route("DELETE", member_path, "delete_member", self.delete, 204),
         ]
 
-    async def _open(self, call: ApiRequest, db: Connection) -> VisibleImage:
+    async def _get_shared_image(self, call: ApiRequest, db: Connection) -> VisibleImage:
         image = await access.find_visible_image(call, db)
         if image.row["visibility"] != "shared":
             raise forbidden("Only shared images have members.")
-        access.allow(call, image)
+        access.authorize(call, image)
         return image
 
     def _is_member_only(self, call: ApiRequest, image: VisibleImage) -> bool:
@@ -56,12 +56,12 @@ class Members:
     async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List an image's members. A member sees only its own entry."""
         async with self._database.read() as db:
-            image = await self._open(call, db)
+            image = await self._get_shared_image(call, db)
             statement = sa.select(MEMBERS).where(MEMBERS.c.image_id == image.row["id"])
             members = await rows.fetch_all(db, statement.order_by(MEMBERS.c.created_us))
         if self._is_member_only(call, image):
             members = [row for row in members if row["member_id"] == call.identity.project_id]
-        member_views = [view.member(row) for row in members]
+        member_views = [view.render_member(row) for row in members]
         return {"members": member_views, "schema": "/v2/schemas/members"}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
@@ -71,7 +71,7 @@ class Members:
             raise bad_request("Member to be added not specified")
         now_us = self._service.now_us()
         async with self._database.write() as db:
-            image = await self._open(call, db)
+            image = await self._get_shared_image(call, db)
             image_id = image.row["id"]
             if await images.membership(db, image_id, member_id) is not None:
                 raise conflict(f"Member {member_id} is duplicated for image {image_id}")
@@ -87,10 +87,10 @@ class Members:
                 "updated_us": now_us,
             }
             await rows.insert(db, MEMBERS, row)
-        return view.member(row)
+        return view.render_member(row)
 
     async def _get_member(self, call: ApiRequest, db: Connection) -> Row:
-        image = await self._open(call, db)
+        image = await self._get_shared_image(call, db)
         member_id = call.variables["member_id"]
         row = await images.membership(db, image.row["id"], member_id)
         hidden = member_id != call.identity.project_id and self._is_member_only(call, image)
@@ -103,7 +103,7 @@ class Members:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one member."""
         async with self._database.read() as db:
-            return view.member(await self._get_member(call, db))
+            return view.render_member(await self._get_member(call, db))
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Set a member's status, which controls whether the image appears in its listings."""
@@ -119,7 +119,7 @@ class Members:
             ):
                 raise forbidden("Only the member project can change its membership status.")
             await rows.update(db, MEMBERS, row["id"], changes)
-        return view.member({**row, **changes})
+        return view.render_member({**row, **changes})
 
     async def delete(self, call: ApiRequest) -> None:
         """Stop sharing the image with a project."""
@@ -148,20 +148,20 @@ class Tags:
         if len(tag) > NAME_CHARS_MAX:
             raise bad_request(f"A tag can have at most {NAME_CHARS_MAX} characters.")
         async with self._database.write() as db:
-            row = (await access.open_image(call, db)).row
+            row = (await access.get_authorized_image(call, db)).row
             tags = row["tags"]
             if tag in tags:
                 return
             if len(tags) >= TAG_COUNT_MAX:
                 raise Fault(413, f"An image can have at most {TAG_COUNT_MAX} tags.")
-            await images.change(db, row, self._service.now_us(), tags=unique([*tags, tag]))
+            await images.update(db, row, self._service.now_us(), tags=unique_tags([*tags, tag]))
 
     async def remove(self, call: ApiRequest) -> None:
         """Remove a tag from an image."""
         tag = call.variables["tag_value"]
         async with self._database.write() as db:
-            row = (await access.open_image(call, db)).row
+            row = (await access.get_authorized_image(call, db)).row
             if tag not in row["tags"]:
                 raise Fault(404, f"Tag {tag[:80]} was not found.")
             tags = [existing_tag for existing_tag in row["tags"] if existing_tag != tag]
-            await images.change(db, row, self._service.now_us(), tags=tags)
+            await images.update(db, row, self._service.now_us(), tags=tags)

@@ -47,10 +47,12 @@ def policy_target(row: Row) -> Row:
     return {"project_id": row["owner"], "visibility": row["visibility"]}
 
 
-async def open_namespace(call: ApiRequest, db: Connection, *, rule: str | None = None) -> Row:
+async def get_authorized_namespace(
+    call: ApiRequest, db: Connection, *, rule: str | None = None
+) -> Row:
     """Return the namespace in the path after enforcing a rule; raise Fault 403 or 404."""
-    call.absence_is_open = True
-    row = await metadefs_db.namespace(db, call.variables["namespace"])
+    call.not_found_is_public = True
+    row = await metadefs_db.get_namespace(db, call.variables["namespace"])
     if not call.is_allowed("get_metadef_namespace", policy_target(row)):
         raise metadefs_db.namespace_not_found(row["namespace"])
     name = rule or call.route.rule
@@ -130,24 +132,28 @@ class Namespaces:
         async with self._database.read() as db:
             visible_rows = [
                 row
-                for row in await metadefs_db.namespaces(db)
+                for row in await metadefs_db.list_namespaces(db)
                 if call.is_allowed("get_metadef_namespace", policy_target(row))
                 and visibility in {None, "", row["visibility"]}
             ]
             associations_by_id = {
-                row["id"]: await metadefs_db.associations(db, row["id"]) for row in visible_rows
+                row["id"]: await metadefs_db.list_associations(db, row["id"])
+                for row in visible_rows
             }
         if requested_types:
             visible_rows = [
                 row
                 for row in visible_rows
-                if any(association["name"] in requested_types for association in associations_by_id[row["id"]])
+                if any(
+                    association["name"] in requested_types
+                    for association in associations_by_id[row["id"]]
+                )
             ]
         marker = query.marker()
         ids_by_name = {row["namespace"]: row["id"] for row in visible_rows}
         if marker is not None and marker not in ids_by_name:
             raise metadefs_db.namespace_not_found(marker)
-        page = listing.page(
+        page = listing.paginate(
             visible_rows,
             listing.order_of(query, SORT_KEYS),
             limit=listing.limit_of(query),
@@ -155,10 +161,12 @@ class Namespaces:
         )
         items = []
         for row in page.rows:
-            types = [render_association(association) for association in associations_by_id[row["id"]]]
+            types = [
+                render_association(association) for association in associations_by_id[row["id"]]
+            ]
             extra = {"resource_type_associations": types} if types else {}
             items.append({**render_namespace(row), **extra})
-        return _page(call, items, page.next)
+        return _render_page(call, items, page.next)
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a namespace together with its definitions."""
@@ -179,8 +187,8 @@ class Namespaces:
         With `resource_type`, property names get that type's prefix.
         """
         async with self._database.read() as db:
-            row = await open_namespace(call, db)
-            types = await metadefs_db.associations(db, row["id"])
+            row = await get_authorized_namespace(call, db)
+            types = await metadefs_db.list_associations(db, row["id"])
             objects = await metadefs_db.list_definitions(db, row["id"], OBJECT)
             properties = await metadefs_db.list_definitions(db, row["id"], PROPERTY)
             tags = await metadefs_db.list_definitions(db, row["id"], TAG)
@@ -218,7 +226,7 @@ class Namespaces:
         """Replace a namespace's attributes, leaving its contents unchanged."""
         body = validated_body(call, CHECK_NAMESPACE)
         async with self._database.write() as db:
-            row = await open_namespace(call, db)
+            row = await get_authorized_namespace(call, db)
             changes: Row = {
                 "display_name": None,
                 "description": None,
@@ -234,7 +242,7 @@ class Namespaces:
     async def delete(self, call: ApiRequest) -> None:
         """Delete a namespace and its contents."""
         async with self._database.write() as db:
-            row = await open_namespace(call, db)
+            row = await get_authorized_namespace(call, db)
             if row["protected"]:
                 raise forbidden(
                     f"Metadata definition namespace {row['namespace']} is protected and "
@@ -257,8 +265,8 @@ class Namespaces:
     async def associations(self, call: ApiRequest) -> dict[str, Any]:
         """List a namespace's resource type associations."""
         async with self._database.read() as db:
-            row = await open_namespace(call, db)
-            association_rows = await metadefs_db.associations(db, row["id"])
+            row = await get_authorized_namespace(call, db)
+            association_rows = await metadefs_db.list_associations(db, row["id"])
         return {
             "resource_type_associations": [
                 render_association(association) for association in association_rows
@@ -269,7 +277,7 @@ class Namespaces:
         """Associate a namespace with a resource type."""
         body = validated_body(call, CHECK_ASSOCIATION)
         async with self._database.write() as db:
-            row = await open_namespace(call, db)
+            row = await get_authorized_namespace(call, db)
             association = metadefs_db.new_association(
                 self._service.new_id(), row, body, self._service.now_us()
             )
@@ -279,7 +287,7 @@ class Namespaces:
     async def dissociate(self, call: ApiRequest) -> None:
         """Remove a namespace's association with a resource type."""
         async with self._database.write() as db:
-            row = await open_namespace(call, db)
+            row = await get_authorized_namespace(call, db)
             if row["protected"]:
                 raise forbidden(
                     f"Metadata definition namespace {row['namespace']} is protected and "
@@ -297,7 +305,9 @@ def _prefixed(definition: dict[str, Any], prefix: str) -> dict[str, Any]:
     }
 
 
-def _page(call: ApiRequest, items: list[dict[str, Any]], next_marker: str | None) -> dict[str, Any]:
+def _render_page(
+    call: ApiRequest, items: list[dict[str, Any]], next_marker: str | None
+) -> dict[str, Any]:
     base_path = "/v2/metadefs/namespaces"
     fields = [field for field in call.query.fields if field[0] != "marker"]
     body: dict[str, Any] = {

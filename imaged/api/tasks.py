@@ -18,7 +18,7 @@ from core.sql import rows
 from imaged import access, job_queue, limits, listing, quota
 from imaged.api import view
 from imaged.api.body import json_object
-from imaged.attributes import DISK_FORMATS, UUID, split
+from imaged.attributes import DISK_FORMATS, UUID, split_attributes
 from imaged.db import tasks
 from imaged.service import Service
 
@@ -62,10 +62,10 @@ class Tasks:
                 db, call.identity.project_id, admin=access.is_admin(call)
             )
         matching = [row for row in task_rows if all(row[name] == filters[name] for name in filters)]
-        page = listing.page(matching, order, limit=limit, marker=marker)
+        page = listing.paginate(matching, order, limit=limit, marker=marker)
         fields = [field for field in call.query.fields if field[0] != "marker"]
         body: dict[str, Any] = {
-            "tasks": [view.task_stub(row) for row in page.rows],
+            "tasks": [view.render_task_summary(row) for row in page.rows],
             "first": "/v2/tasks" + (f"?{urlencode(fields)}" if fields else ""),
             "schema": "/v2/schemas/tasks",
         }
@@ -90,9 +90,11 @@ class Tasks:
             await limits.check(db, call, row["owner"], {quota.COUNT: 1, quota.SIZE: 1})
             await rows.insert(db, tasks.TABLE, row)
             service, task_id = self._service, row["id"]
-            job = job_queue.job(service, job_queue.IMPORT, task_id, row["owner"], task_id=task_id)
+            job = job_queue.create_job(
+                service, job_queue.IMPORT, task_id, row["owner"], task_id=task_id
+            )
             await job_queue.add(db, service, job)
-        return ApiResponse(view.task(row), headers=(("Location", f"/v2/tasks/{row['id']}"),))
+        return ApiResponse(view.render_task(row), headers=(("Location", f"/v2/tasks/{row['id']}"),))
 
     def _validate_input(self, body: dict[str, Any]) -> dict[str, Any]:
         for name in ("type", "input"):
@@ -108,7 +110,7 @@ class Tasks:
             raise bad_request("'image_properties' must be an object")
         if task_input["import_from_format"] not in DISK_FORMATS:
             raise bad_request("'import_from_format' is no disk format")
-        split(dict(task_input["image_properties"]))
+        split_attributes(dict(task_input["image_properties"]))
         settings, url = self._service.settings, str(task_input["import_from"])
         try:
             check_literal(parse_url(url), settings.networks(), settings.download_ports)
@@ -126,7 +128,7 @@ class Tasks:
         is_owner = row is not None and row["owner"] == call.identity.project_id
         if row is None or not (is_owner or access.is_admin(call)):
             raise Fault(404, f"No task found with ID {call.variables['task_id']}")
-        return view.task(row)
+        return view.render_task(row)
 
     async def delete(self, call: ApiRequest) -> None:
         """Reject the request with 405, because tasks are deleted when they expire."""

@@ -9,7 +9,7 @@ from imaged import states, times
 from imaged.protection import PropertyRule, is_allowed
 from imaged.service import STORE
 
-PLAIN = (
+BASE_FIELDS = (
     "name",
     "disk_format",
     "container_format",
@@ -24,10 +24,12 @@ PLAIN = (
     "tags",
 )
 # Hidden until the image is active, except for the size.
-CONTENT = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
+CONTENT_FIELDS = ("size", "virtual_size", "checksum", "os_hash_algo", "os_hash_value")
 
 
-def image(row: Row, rules: tuple[PropertyRule, ...], roles: tuple[str, ...]) -> dict[str, Any]:
+def render_image(
+    row: Row, rules: tuple[PropertyRule, ...], roles: tuple[str, ...]
+) -> dict[str, Any]:
     """Render an image, omitting protected properties that the caller may not read."""
     body = {
         name: value
@@ -39,9 +41,9 @@ def image(row: Row, rules: tuple[PropertyRule, ...], roles: tuple[str, ...]) -> 
     if row["failed_import"] is not None:  # An import has been started at some point.
         body["os_glance_importing_to_stores"] = "" if row["task_id"] is None else STORE
         body["os_glance_failed_import"] = row["failed_import"]
-    body |= {name: row[name] for name in PLAIN}
+    body |= {name: row[name] for name in BASE_FIELDS}
     is_readable = row["status"] in states.READABLE
-    body |= {name: row[name] if is_readable or name == "size" else None for name in CONTENT}
+    body |= {name: row[name] if is_readable or name == "size" else None for name in CONTENT_FIELDS}
     image_path = f"/v2/images/{row['id']}"
     body |= {
         "created_at": times.format_time(row["created_us"]),
@@ -55,7 +57,7 @@ def image(row: Row, rules: tuple[PropertyRule, ...], roles: tuple[str, ...]) -> 
     return body
 
 
-def member(row: Row) -> dict[str, Any]:
+def render_member(row: Row) -> dict[str, Any]:
     """Render an image member."""
     return {
         "member_id": row["member_id"],
@@ -67,7 +69,7 @@ def member(row: Row) -> dict[str, Any]:
     }
 
 
-def task_stub(row: Row) -> dict[str, Any]:
+def render_task_summary(row: Row) -> dict[str, Any]:
     """Render a task for a listing."""
     body = {
         "id": row["id"],
@@ -84,16 +86,16 @@ def task_stub(row: Row) -> dict[str, Any]:
     return body
 
 
-def task(row: Row) -> dict[str, Any]:
+def render_task(row: Row) -> dict[str, Any]:
     """Render a task in full."""
-    body = task_stub(row) | {name: row[name] for name in ("input", "result", "message")}
+    body = render_task_summary(row) | {name: row[name] for name in ("input", "result", "message")}
     references = {name: row[name] for name in ("image_id", "request_id", "user_id") if row[name]}
     return body | references
 
 
-def image_task(row: Row) -> dict[str, Any]:
+def render_image_task(row: Row) -> dict[str, Any]:
     """Render a task for an image's task list."""
-    body = task(row)
+    body = render_task(row)
     body.pop("self"), body.pop("schema")
     return {
         **body,

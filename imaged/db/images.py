@@ -11,7 +11,7 @@ from core.api.fault import Fault, conflict
 from core.auth.identity import Identity
 from core.cooperative_yield import yield_to_others
 from core.sql import rows
-from core.sql.database import Connection, Database, changed, happened
+from core.sql.database import Connection, Database, changed, record_event
 from core.sql.rows import Row
 from imaged import listing, states
 from imaged.db import visibility
@@ -20,7 +20,7 @@ from imaged.tables import deleted_id, image, member
 
 TABLE = image.image
 DELETED_IDS = deleted_id.deleted_id
-ACCOUNTED = frozenset({"owner", "size", "status"})  # Columns that affect usage accounting.
+USAGE_COLUMNS = frozenset({"owner", "size", "status"})  # Columns that affect usage accounting.
 MEMBERS = member.member
 READ_BATCH_SIZE = 200  # Rows that a listing processes before yielding to other tasks.
 
@@ -63,7 +63,7 @@ def new_row(image_id: str, now_us: int, **attributes: Any) -> Row:
         "task_id": None,
         "failed_import": None,
         "volume_id": "",
-        "boot_form": states.NOT_ASKED,
+        "boot_form": states.NOT_REQUESTED,
         **attributes,
     }
 
@@ -161,7 +161,7 @@ async def list_visible(
             row, query, project_id=project_id, admin=everything, status=shared.get(row["id"])
         )
     ]
-    page = listing.page(image_rows, query.order, limit=query.limit, marker=query.marker)
+    page = listing.paginate(image_rows, query.order, limit=query.limit, marker=query.marker)
     image_ids = [row["id"] for row in page.rows]
     async with database.read() as db:
         image_rows = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(image_ids)))
@@ -201,7 +201,7 @@ async def create(db: Connection, row: Row) -> None:
             raise conflict(f"Image ID {row['id']} already exists!")
     await rows.insert(db, TABLE, row)
     changed(db, "image", row["id"])
-    happened(db, "image", "create", row)
+    record_event(db, "image", "create", row)
 
 
 async def delete_and_reserve_id(db: Connection, image_id: str, now_us: int) -> None:
@@ -210,9 +210,9 @@ async def delete_and_reserve_id(db: Connection, image_id: str, now_us: int) -> N
         await rows.insert(db, DELETED_IDS, {"id": image_id, "deleted_us": now_us})
 
 
-async def change(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:
+async def update(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:
     """Update client-visible columns of an image and return the updated row."""
-    if not ACCOUNTED.isdisjoint(changes):
+    if not USAGE_COLUMNS.isdisjoint(changes):
         changed(db, "image", row["id"])
     changes["updated_us"] = now_us
     await rows.update(db, TABLE, row["id"], changes)
@@ -220,7 +220,7 @@ async def change(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:
     return {**row, **changes}
 
 
-async def move(db: Connection, row: Row, new_status: str, now_us: int, **changes: Any) -> Row:
+async def transition(db: Connection, row: Row, new_status: str, now_us: int, **changes: Any) -> Row:
     """Change an image's status and return the updated row.
 
     Raises:
@@ -240,6 +240,6 @@ def _record_status_event(db: Connection, row: Row, new_status: str) -> None:
     if new_status == row["status"]:
         return
     if new_status == states.DELETED:
-        happened(db, "image", "delete", row)
+        record_event(db, "image", "delete", row)
     elif new_status == states.ACTIVE and row["status"] != states.DEACTIVATED:
-        happened(db, "image", "activate", row)
+        record_event(db, "image", "activate", row)

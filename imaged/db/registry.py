@@ -20,8 +20,8 @@ from imaged.attributes import (
     PROPERTIES_CHARS_MAX,
     PROPERTY_COUNT_MAX,
     TAG_COUNT_MAX,
-    split,
-    unique,
+    split_attributes,
+    unique_tags,
 )
 from imaged.db import images, visibility
 from imaged.db.images import VisibleImage
@@ -33,7 +33,7 @@ async def create(
     db: Connection, service: Service, context: RequestContext, attributes: Mapping[str, Any]
 ) -> Row:
     """Create a queued image without data, or raise Fault 400, 403, 409 or 413."""
-    base, properties = split(dict(attributes))
+    base, properties = split_attributes(dict(attributes))
     check_counts(base.get("tags", []), properties)
     for name in properties:
         access.check_property_access(service, context, "create", name)
@@ -41,14 +41,14 @@ async def create(
     base.setdefault("visibility", service.settings.default_visibility)
     image_id = str(base.pop("id", None) or service.new_id()).lower()
     row = images.new_row(image_id, service.now_us(), **base, properties=properties)
-    _allow_creation(context, row)
+    _authorize_create(context, row)
     await limits.check(db, context, row["owner"], {quota.COUNT: 1})
     await images.create(db, row)
     return row
 
 
-def _allow_creation(context: RequestContext, row: Row) -> None:
-    target = visibility.target(row, context.identity, member=False)
+def _authorize_create(context: RequestContext, row: Row) -> None:
+    target = visibility.policy_target(row, context.identity, member=False)
     if not context.is_allowed("add_image", target):
         if row["owner"] != context.identity.project_id:
             raise forbidden(f"You are not permitted to create images owned by '{row['owner']}'")
@@ -57,7 +57,7 @@ def _allow_creation(context: RequestContext, row: Row) -> None:
     context.allow("add_image", target)
 
 
-async def change(
+async def update(
     db: Connection,
     service: Service,
     context: RequestContext,
@@ -74,16 +74,16 @@ async def change(
     row, changes = image.row, list(changes)
     edited = {**row, "properties": {**row["properties"]}}
     for edit in changes:
-        _apply(service, context, edited, edit)
+        _apply_change(service, context, edited, edit)
     check_counts(edited["tags"], edited["properties"])
     if edited["visibility"] != row["visibility"]:
         access.check_visibility(context, row, edited["visibility"], member=image.member)
     _check_formats(row, edited)
     changed_columns = {name: edited[name] for name in row if edited[name] != row[name]}
-    return await images.change(db, row, service.now_us(), **changed_columns) if changes else row
+    return await images.update(db, row, service.now_us(), **changed_columns) if changes else row
 
 
-def _apply(service: Service, context: RequestContext, row: Row, change: Change) -> None:
+def _apply_change(service: Service, context: RequestContext, row: Row, change: Change) -> None:
     name, value, properties = change.name, change.value, row["properties"]
     if name == "locations":
         raise forbidden("It's not allowed to set or remove locations of an image this way.")
@@ -94,7 +94,7 @@ def _apply(service: Service, context: RequestContext, row: Row, change: Change) 
             raise forbidden(f"Property {name} may not be removed.")
         if change.operation == "add" and change.create_only:
             raise conflict(f"Property {name} already present.")
-        row[name] = unique(value) if name == "tags" else value
+        row[name] = unique_tags(value) if name == "tags" else value
         return
     exists = name in properties
     if change.operation != "add" and not exists:
@@ -112,22 +112,22 @@ def _apply(service: Service, context: RequestContext, row: Row, change: Change) 
 async def delete(db: Connection, service: Service, row: Row) -> None:
     """Mark an image as deleted and end the jobs working on its data.
 
-    The data is removed once nothing reads it; see `check_unread`.
+    The data is removed once nothing reads it; see `check_not_in_use`.
 
     Raises:
         Fault: 409 if the status does not allow deletion.
     """
     # A caller that still needs the boot form requests it again.
-    conversion_pending = row["boot_form"] == states.WANTED
-    changes = {"boot_form": states.NOT_ASKED} if conversion_pending else {}
-    await images.move(db, row, states.DELETED, service.now_us(), **changes)
+    conversion_pending = row["boot_form"] == states.REQUESTED
+    changes = {"boot_form": states.NOT_REQUESTED} if conversion_pending else {}
+    await images.transition(db, row, states.DELETED, service.now_us(), **changes)
     await job_queue.JOBS.end_for(db, row["id"], *job_queue.DATA_JOBS)
     await job_queue.add(
-        db, service, job_queue.job(service, job_queue.REMOVE, row["id"], row["owner"])
+        db, service, job_queue.create_job(service, job_queue.REMOVE, row["id"], row["owner"])
     )
 
 
-async def check_unread(service: Service, image_id: str) -> None:
+async def check_not_in_use(service: Service, image_id: str) -> None:
     """Raise Unavailable while another service still needs a deleted image's data."""
     async with service.database.write() as db:
         try:

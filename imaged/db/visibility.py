@@ -29,7 +29,7 @@ def is_visible(row: Row, identity: Identity, *, member: bool, everything: bool) 
     return member and row["visibility"] == "shared"
 
 
-def target(row: Row, identity: Identity, *, member: bool) -> Row:
+def policy_target(row: Row, identity: Identity, *, member: bool) -> Row:
     """Return the policy target for an image.
 
     Custom properties are excluded, because a client could name one `project_id`.

@@ -14,11 +14,11 @@ from imaged.formats.finding import SECTOR, Finding, Parser, ReadRequest
 
 HEAD_BYTES = 64 << 10
 # Opaque container formats, which are stored unchanged and never converted.
-OPAQUE = frozenset({"docker", "compressed", "ovf"})
+OPAQUE_CONTAINERS = frozenset({"docker", "compressed", "ovf"})
 AMAZON_FORMATS = frozenset({"ami", "aki", "ari"})
 BARE_RAW = frozenset({"raw", "gpt"})
 # Formats that qemu-img converts, mapped from API name to QEMU name.
-CONVERTED = {"qcow2": "qcow2", "vmdk": "vmdk", "vhd": "vpc", "vhdx": "vhdx", "vdi": "vdi"}
+CONVERTIBLE_FORMATS = {"qcow2": "qcow2", "vmdk": "vmdk", "vhd": "vpc", "vhdx": "vhdx", "vdi": "vdi"}
 
 
 def detect(size: int) -> Parser:
@@ -27,12 +27,12 @@ def detect(size: int) -> Parser:
     findings = [
         finding
         for finding in (
-            plain.iso(head, size),
-            plain.partitioned(head, size),
-            plain.luks(head, size),
-            plain.tar(head),
-            plain.ploop(head, size),
-            plain.qed(head),
+            plain.detect_iso(head, size),
+            plain.detect_partition_table(head, size),
+            plain.detect_luks(head, size),
+            plain.detect_tar(head),
+            plain.detect_ploop(head, size),
+            plain.detect_qed(head),
         )
         if finding is not None
     ]
@@ -54,7 +54,7 @@ def _disk_format_parsers(head: bytes, size: int) -> Generator[ReadRequest, bytes
     parsers: list[Parser] = []
     if head.startswith(qcow2.MAGIC):
         parsers.append(qcow2.parse(head))
-    if head.startswith((vmdk.MAGIC, vmdk.OLD_MAGIC)) or vmdk.TEXT.match(head):
+    if head.startswith((vmdk.MAGIC, vmdk.OLD_MAGIC)) or vmdk.TEXT_DESCRIPTOR.match(head):
         parsers.append(vmdk.parse(head, size))
     if head.startswith(vhdx.MAGIC):
         parsers.append(vhdx.parse())
@@ -70,7 +70,7 @@ def rejection_reason(
     disk_format: str | None, container_format: str | None, finding: Finding
 ) -> str | None:
     """Return why the detected content is unacceptable as declared, or None."""
-    if container_format in OPAQUE:
+    if container_format in OPAQUE_CONTAINERS:
         return None
     if finding.problems:
         return "; ".join(finding.problems)
@@ -90,10 +90,10 @@ def rejection_reason(
     )
 
 
-def bootable(disk_format: str | None, container_format: str | None) -> str | None:
+def boot_source_format(disk_format: str | None, container_format: str | None) -> str | None:
     """Return "raw" if the image boots as is, its format if it needs conversion, or else None."""
     if container_format != "bare":
         return None
     if disk_format in {"raw", "iso"}:
         return "raw"
-    return disk_format if disk_format in CONVERTED else None
+    return disk_format if disk_format in CONVERTIBLE_FORMATS else None

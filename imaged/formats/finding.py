@@ -46,7 +46,7 @@ def run(parser: Parser, data: bytes) -> Finding:
         return finding
 
 
-def number(data: bytes, offset: int, length: int, *, little: bool = False) -> int:
+def read_uint(data: bytes, offset: int, length: int, *, little: bool = False) -> int:
     """Read an unsigned integer from a header, or 0 if it lies beyond the end."""
     return int.from_bytes(data[offset : offset + length], "little" if little else "big")
 

@@ -6,7 +6,7 @@ image used by ploop.
 
 from __future__ import annotations
 
-from imaged.formats.finding import SECTOR, Finding, number
+from imaged.formats.finding import SECTOR, Finding, read_uint
 
 ISO_OFFSETS = (32_769, 34_817, 36_865)
 ISO_MAGIC = b"CD001"
@@ -19,16 +19,16 @@ QED_MAGIC = b"QED\0"
 OVF_SUFFIX = b".ovf"
 
 
-def iso(head: bytes, size: int) -> Finding | None:
+def detect_iso(head: bytes, size: int) -> Finding | None:
     """Detect an ISO 9660 disc image."""
     if not any(head[offset : offset + 5] == ISO_MAGIC for offset in ISO_OFFSETS):
         return None
-    blocks = number(head, ISO_VOLUME + 80, 4, little=True)
-    block_bytes = number(head, ISO_VOLUME + 128, 2, little=True)
+    blocks = read_uint(head, ISO_VOLUME + 80, 4, little=True)
+    block_bytes = read_uint(head, ISO_VOLUME + 128, 2, little=True)
     return Finding("iso", blocks * block_bytes or size)
 
 
-def partitioned(head: bytes, size: int) -> Finding | None:
+def detect_partition_table(head: bytes, size: int) -> Finding | None:
     """Detect a disk with a GUID partition table or a master boot record."""
     if head[SECTOR : SECTOR + 8] == GPT_MAGIC:
         return Finding("gpt", size)
@@ -40,16 +40,16 @@ def partitioned(head: bytes, size: int) -> Finding | None:
     return None
 
 
-def luks(head: bytes, size: int) -> Finding | None:
+def detect_luks(head: bytes, size: int) -> Finding | None:
     """Detect a LUKS encrypted volume."""
     if not head.startswith(LUKS_MAGIC):
         return None
-    version = number(head, 6, 2)
+    version = read_uint(head, 6, 2)
     problems = () if version in {1, 2} else (f"LUKS version {version} is not known",)
     return Finding("luks", size, problems)
 
 
-def tar(head: bytes) -> Finding | None:
+def detect_tar(head: bytes) -> Finding | None:
     """Detect a tar archive.
 
     It is an `ova` if its first member is an OVF descriptor, as the OVF specification requires.
@@ -60,11 +60,11 @@ def tar(head: bytes) -> Finding | None:
     return Finding("ova" if name.endswith(OVF_SUFFIX) else "tar")
 
 
-def ploop(head: bytes, size: int) -> Finding | None:
+def detect_ploop(head: bytes, size: int) -> Finding | None:
     """Detect a Parallels expanding image."""
     return Finding("ploop", size) if head.startswith(PLOOP_MAGICS) else None
 
 
-def qed(head: bytes) -> Finding | None:
+def detect_qed(head: bytes) -> Finding | None:
     """Detect and reject QEMU's obsolete QED format, which can have a backing file."""
     return Finding("qed", None, ("QED images are not allowed",)) if head[:4] == QED_MAGIC else None

@@ -7,7 +7,7 @@ rejected.
 
 from __future__ import annotations
 
-from imaged.formats.finding import Finding, Parser, ReadRequest, number, validate_virtual_size
+from imaged.formats.finding import Finding, Parser, ReadRequest, read_uint, validate_virtual_size
 
 MAGIC = b"QFI\xfb"
 HEAD_BYTES = 104
@@ -22,38 +22,38 @@ EXTENSION_AREA_BYTES_MAX = 64 << 10
 def parse(head: bytes) -> Parser:
     """Parse a qcow2 file, whose `head` starts with MAGIC."""
     problems: list[str] = []
-    version, cluster_bits = number(head, 4, 4), number(head, 20, 4)
+    version, cluster_bits = read_uint(head, 4, 4), read_uint(head, 20, 4)
     if version not in {2, 3}:
         problems.append(f"qcow2 version {version} is not known")
-    if number(head, 8, 8) or number(head, 16, 4):
+    if read_uint(head, 8, 8) or read_uint(head, 16, 4):
         problems.append("it has a backing file")
     if cluster_bits not in CLUSTER_BITS:
         problems.append(f"clusters of 2^{cluster_bits} bytes are not allowed")
     begin = 72
     if version >= 3:
-        features = number(head, 72, 8)
+        features = read_uint(head, 72, 8)
         if features & EXTERNAL_DATA:
             problems.append("it has an external data file")
         if features & ~KNOWN_FEATURES:
             problems.append(f"it requires unknown features ({features & ~KNOWN_FEATURES:#x})")
         if features & CORRUPT:
             problems.append("it is marked as corrupt")
-        begin = number(head, 100, 4)
-    virtual_size = validate_virtual_size(number(head, 24, 8), problems)
+        begin = read_uint(head, 100, 4)
+    virtual_size = validate_virtual_size(read_uint(head, 24, 8), problems)
     if not HEAD_BYTES - 32 <= begin <= EXTENSION_AREA_BYTES_MAX:
         problems.append("its header length is invalid")
         return Finding("qcow2", virtual_size, tuple(problems))
     area = yield ReadRequest(begin, EXTENSION_AREA_BYTES_MAX)
-    problems += _extensions(area)
+    problems += _extension_problems(area)
     return Finding("qcow2", virtual_size, tuple(problems))
 
 
-def _extensions(area: bytes) -> list[str]:
+def _extension_problems(area: bytes) -> list[str]:
     offset = 0
     for _ in range(EXTENSION_COUNT_MAX):
         if offset + 8 > len(area):
             return []
-        kind, length = number(area, offset, 4), number(area, offset + 4, 4)
+        kind, length = read_uint(area, offset, 4), read_uint(area, offset + 4, 4)
         if kind == END:
             return []
         if kind == DATA_FILE_NAME:

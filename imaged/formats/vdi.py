@@ -5,7 +5,7 @@ Undo images, differencing images and images with a parent are rejected.
 
 from __future__ import annotations
 
-from imaged.formats.finding import Finding, number, validate_virtual_size
+from imaged.formats.finding import Finding, read_uint, validate_virtual_size
 
 MAGIC = bytes.fromhex("7f10dabe")
 MAGIC_OFFSET = 64
@@ -16,12 +16,14 @@ VERSION = 0x00010001
 def parse(head: bytes) -> Finding:
     """Parse a VDI file, whose `head` has MAGIC at MAGIC_OFFSET."""
     problems: list[str] = []
-    if number(head, 68, 4, little=True) != VERSION:
+    if read_uint(head, 68, 4, little=True) != VERSION:
         problems.append("its version is not known")
-    if number(head, 76, 4, little=True) not in {DYNAMIC, STATIC}:
+    if read_uint(head, 76, 4, little=True) not in {DYNAMIC, STATIC}:
         problems.append("it is an undo or differencing image")
     if any(head[424:456]):
         problems.append("it has a parent")
     return Finding(
-        "vdi", validate_virtual_size(number(head, 368, 8, little=True), problems), tuple(problems)
+        "vdi",
+        validate_virtual_size(read_uint(head, 368, 8, little=True), problems),
+        tuple(problems),
     )

@@ -11,7 +11,7 @@ from imaged.formats.finding import (
     Finding,
     Parser,
     ReadRequest,
-    number,
+    read_uint,
     validate_virtual_size,
 )
 
@@ -23,14 +23,14 @@ DYNAMIC_BYTES = 1024
 def parse(footer: bytes) -> Parser:
     """Parse a VHD file, given its footer."""
     problems: list[str] = []
-    kind = number(footer, 60, 4)
-    virtual_size = validate_virtual_size(number(footer, 48, 8), problems)
+    kind = read_uint(footer, 60, 4)
+    virtual_size = validate_virtual_size(read_uint(footer, 48, 8), problems)
     if kind == DIFFERENCING:
         problems.append("it is a differencing disk, which has a parent")
     elif kind not in {FIXED, DYNAMIC}:
         problems.append(f"VHD type {kind} is not known")
     if kind == DYNAMIC:
-        header = yield ReadRequest(number(footer, 16, 8) & (1 << 62) - 1, DYNAMIC_BYTES)
+        header = yield ReadRequest(read_uint(footer, 16, 8) & (1 << 62) - 1, DYNAMIC_BYTES)
         if not header.startswith(DYNAMIC_COOKIE):
             problems.append("its dynamic header is missing")
         elif any(header[576 : 576 + 24 * 8]):

@@ -6,7 +6,7 @@ locations.
 
 from __future__ import annotations
 
-from imaged.formats.finding import Finding, Parser, ReadRequest, number, validate_virtual_size
+from imaged.formats.finding import Finding, Parser, ReadRequest, read_uint, validate_virtual_size
 
 MAGIC = b"vhdxfile"
 REGION_TABLE = 192 << 10
@@ -24,41 +24,41 @@ def parse() -> Parser:
     """Parse a VHDX file, which starts with MAGIC."""
     problems: list[str] = []
     regions = yield ReadRequest(REGION_TABLE, TABLE_BYTES)
-    metadata_offset = _region(regions)
+    metadata_offset = _metadata_region_offset(regions)
     if metadata_offset is None:
         return Finding("vhdx", None, ("its metadata region is missing",))
     table = yield ReadRequest(metadata_offset, TABLE_BYTES)
     if not table.startswith(b"metadata"):
         return Finding("vhdx", None, ("its metadata table is missing",))
-    items = _items(table)
+    items = _metadata_item_offsets(table)
     if PARENT_LOCATOR in items:
         problems.append("it names a parent")
     virtual_size = None
     if FILE_PARAMETERS in items:
         flags = yield ReadRequest(metadata_offset + items[FILE_PARAMETERS], 8)
-        if number(flags, 4, 4, little=True) & HAS_PARENT:
+        if read_uint(flags, 4, 4, little=True) & HAS_PARENT:
             problems.append("it has a parent")
     else:
         problems.append("its file parameters are missing")
     if DISK_SIZE in items:
         raw = yield ReadRequest(metadata_offset + items[DISK_SIZE], 8)
-        virtual_size = validate_virtual_size(number(raw, 0, 8, little=True), problems)
+        virtual_size = validate_virtual_size(read_uint(raw, 0, 8, little=True), problems)
     return Finding("vhdx", virtual_size, tuple(problems))
 
 
-def _region(table: bytes) -> int | None:
+def _metadata_region_offset(table: bytes) -> int | None:
     if not table.startswith(b"regi"):
         return None
-    for entry in _entries(table, number(table, 8, 4, little=True), begin=16):
+    for entry in _entries(table, read_uint(table, 8, 4, little=True), begin=16):
         if entry[:16] == METADATA_REGION:
-            offset = number(entry, 16, 8, little=True)
+            offset = read_uint(entry, 16, 8, little=True)
             return offset if offset < OFFSET_MAX else None
     return None
 
 
-def _items(table: bytes) -> dict[bytes, int]:
-    entries = _entries(table, number(table, 10, 2, little=True), begin=32)
-    return {entry[:16]: number(entry, 16, 4, little=True) for entry in entries}
+def _metadata_item_offsets(table: bytes) -> dict[bytes, int]:
+    entries = _entries(table, read_uint(table, 10, 2, little=True), begin=32)
+    return {entry[:16]: read_uint(entry, 16, 4, little=True) for entry in entries}
 
 
 def _entries(table: bytes, count: int, *, begin: int) -> list[bytes]:

@@ -15,42 +15,42 @@ from imaged.formats.finding import (
     Finding,
     Parser,
     ReadRequest,
-    number,
+    read_uint,
     validate_virtual_size,
 )
 
 MAGIC, OLD_MAGIC = b"KDMV", b"COWD"
-TEXT = re.compile(rb"\s*#\s*disk\s+descriptorfile", re.IGNORECASE)
+TEXT_DESCRIPTOR = re.compile(rb"\s*#\s*disk\s+descriptorfile", re.IGNORECASE)
 TYPES = frozenset({"monolithicsparse", "streamoptimized"})
 EXTENT = re.compile(r"^\s*(?:RW|RDONLY|NOACCESS)\b", re.IGNORECASE)
 MONOLITHIC_EXTENT = re.compile(r'^\s*RW\s+\d+\s+SPARSE\s+"([^"/\\:]*)"\s*$', re.IGNORECASE)
-AT_END = (1 << 64) - 1
+GD_AT_END = (1 << 64) - 1
 NO_PARENT = "ffffffff"
 
 
 def parse(head: bytes, size: int) -> Parser:
     """Parse a VMDK file that starts with a magic number or is a bare descriptor."""
     if not head.startswith(MAGIC):
-        variant = "descriptor" if TEXT.match(head) else "ESX"
+        variant = "descriptor" if TEXT_DESCRIPTOR.match(head) else "ESX"
         return Finding("vmdk", None, (f"a VMDK of the {variant} kind consists of other files",))
     problems: list[str] = []
-    if number(head, 4, 4, little=True) not in {1, 2, 3}:
+    if read_uint(head, 4, 4, little=True) not in {1, 2, 3}:
         problems.append("its version is not known")
-    sectors = number(head, 12, 8, little=True)
+    sectors = read_uint(head, 12, 8, little=True)
     if not sectors:
         problems.append(
             "its header declares no disk capacity, so its descriptor could reference any file"
         )
     virtual_size = validate_virtual_size(sectors * SECTOR, problems)
-    begin, length = number(head, 28, 8, little=True), number(head, 36, 8, little=True)
+    begin, length = read_uint(head, 28, 8, little=True), read_uint(head, 36, 8, little=True)
     if not 1 <= begin <= READ_BYTES_MAX // SECTOR or not 1 <= length <= READ_BYTES_MAX // SECTOR:
         problems.append("its descriptor has an invalid offset or length")
         return Finding("vmdk", virtual_size, tuple(problems))
     text = yield ReadRequest(begin * SECTOR, length * SECTOR)
     problems += descriptor_problems(text.partition(b"\0")[0])
-    if number(head, 56, 8, little=True) == AT_END:
+    if read_uint(head, 56, 8, little=True) == GD_AT_END:
         footer = yield ReadRequest(max(0, size - 2 * SECTOR), SECTOR)
-        if not footer.startswith(MAGIC) or number(footer, 12, 8, little=True) != sectors:
+        if not footer.startswith(MAGIC) or read_uint(footer, 12, 8, little=True) != sectors:
             problems.append("its footer contradicts its header")
     return Finding("vmdk", virtual_size, tuple(problems))
 
@@ -59,7 +59,7 @@ def descriptor_problems(raw: bytes) -> list[str]:
     """Return the reasons to reject a VMDK descriptor."""
     text = raw.decode("latin-1")
     lines = text.splitlines()
-    settings = dict(_setting(line) for line in lines if "=" in line)
+    settings = dict(_parse_setting(line) for line in lines if "=" in line)
     kind = settings.get("createtype", "")
     problems = []
     if kind.lower() not in TYPES:
@@ -76,7 +76,7 @@ def descriptor_problems(raw: bytes) -> list[str]:
     return problems
 
 
-def _setting(line: str) -> tuple[str, str]:
+def _parse_setting(line: str) -> tuple[str, str]:
     """Split a `name = "value"` line, with optional quotes.
 
     The input is untrusted, and a regular expression could backtrack for hours on it.

@@ -12,18 +12,18 @@ from core.jobs.attempt import confirm
 from core.runtime import sandbox
 from core.sql.fair_lock import FairLock
 from core.sql.rows import Row
-from imaged.content import Contents, data_runs, raw_volume, round_up_to_block
-from imaged.formats.detect import CONVERTED, rejection_reason
+from imaged.content import ImageStore, data_runs, raw_volume_id, round_up_to_block
+from imaged.formats.detect import CONVERTIBLE_FORMATS, rejection_reason
 from imaged.ingest.format_check import inspect_volume
 from imaged.ingest.scratch import ScratchFile, free_bytes
 from imaged.service import Service
 
 TOOL = "qemu-img"
-INSTALL = "qemu-img is not installed: run `apt-get install qemu-utils` on the API node"
-PIECE_BYTES = 4 << 20
+INSTALL_HINT = "qemu-img is not installed: run `apt-get install qemu-utils` on the API node"
+CHUNK_BYTES = 4 << 20
 FREE_BYTES_MIN = 1 << 30
 MEMORY_BYTES = 2 << 30
-SECONDS_MIN, BYTES_A_SECOND = 120.0, 16 << 20
+TIMEOUT_MIN_S, BYTES_PER_SECOND = 120.0, 16 << 20
 
 
 def is_installed() -> bool:
@@ -38,9 +38,9 @@ def is_installed() -> bool:
 class Converter:
     """Converter of images to raw format that runs one conversion at a time."""
 
-    def __init__(self, service: Service, image_store: Contents) -> None:
+    def __init__(self, service: Service, image_store: ImageStore) -> None:
         self._service = service
-        self._contents = image_store
+        self._image_store = image_store
         self._lock = FairLock()
 
     async def convert(self, row: Row) -> int:
@@ -51,24 +51,24 @@ class Converter:
             Unavailable: Scratch space or storage is temporarily unavailable.
         """
         async with self._lock:
-            virtual_size = await self._check(row)
-            source = await self._file(f"{row['id']}.in")
-            target = await self._file(f"{row['id']}.out")
+            virtual_size = await self._check_convertible(row)
+            source = await self._open_scratch_file(f"{row['id']}.in")
+            target = await self._open_scratch_file(f"{row['id']}.out")
             try:
-                await self._copy_out(row, source)
-                await self._run(row, source, target, virtual_size)
-                return await self._copy_in(row["volume_id"], target)
+                await self._copy_to_scratch(row, source)
+                await self._run_qemu_img(row, source, target, virtual_size)
+                return await self._copy_to_volume(row["volume_id"], target)
             finally:
                 source.close()
                 target.close()
 
-    async def _file(self, name: str) -> ScratchFile:
+    async def _open_scratch_file(self, name: str) -> ScratchFile:
         return await self._service.env.offload(lambda: ScratchFile(self._service.scratch, name))
 
-    async def _check(self, row: Row) -> int:
+    async def _check_convertible(self, row: Row) -> int:
         if not is_installed():
-            raise Refused("NoTool", INSTALL)
-        disk = await self._contents.view(row["volume_id"], frozen=True)
+            raise Refused("NoTool", INSTALL_HINT)
+        disk = await self._image_store.view(row["volume_id"], frozen=True)
         try:
             finding = await inspect_volume(disk, row["size"])
         finally:
@@ -87,24 +87,24 @@ class Converter:
             raise Unavailable("NoScratch", "there is too little scratch space")
         return finding.virtual_size
 
-    async def _copy_out(self, row: Row, source: ScratchFile) -> None:
+    async def _copy_to_scratch(self, row: Row, source: ScratchFile) -> None:
         offset = 0
-        async for chunk in self._contents.read(row["volume_id"], 0, row["size"]):
+        async for chunk in self._image_store.read(row["volume_id"], 0, row["size"]):
             await self._service.env.offload(
                 lambda chunk=chunk, offset=offset: source.write(offset, chunk)  # type: ignore[misc]
             )
             offset += len(chunk)
 
-    async def _run(
+    async def _run_qemu_img(
         self, row: Row, source: ScratchFile, target: ScratchFile, virtual_size: int
     ) -> None:
-        target.grant()
-        reader = source.readable()
+        target.grant_write_access()
+        reader = source.read_only_fd()
         command = [
             TOOL,
             "convert",
             "-f",
-            CONVERTED[row["disk_format"]],
+            CONVERTIBLE_FORMATS[row["disk_format"]],
             "-O",
             "raw",
             "-S",
@@ -112,24 +112,26 @@ class Converter:
             f"/proc/self/fd/{reader}",
             f"/proc/self/fd/{target.fd}",
         ]
-        seconds = SECONDS_MIN + (row["size"] + virtual_size) / BYTES_A_SECOND
-        bounds = sandbox.Bounds(seconds, int(seconds), MEMORY_BYTES, virtual_size + (1 << 20))
+        seconds = TIMEOUT_MIN_S + (row["size"] + virtual_size) / BYTES_PER_SECOND
+        bounds = sandbox.ResourceLimits(
+            seconds, int(seconds), MEMORY_BYTES, virtual_size + (1 << 20)
+        )
         outcome = await sandbox.run(command, [reader, target.fd], bounds)
         if outcome.status != 0:
             reason = "it took too long" if outcome.status is None else outcome.output[:300]
             raise Refused("Unconvertible", f"qemu-img could not convert the image: {reason}")
 
-    async def _copy_in(self, source_id: str, target: ScratchFile) -> int:
-        volume_id, size, volumes = raw_volume(source_id), target.size(), self._service.volumes
+    async def _copy_to_volume(self, source_id: str, target: ScratchFile) -> int:
+        volume_id, size, volumes = raw_volume_id(source_id), target.size(), self._service.volumes
         await confirm()
-        await self._contents.drop(volume_id, source_id)
+        await self._image_store.delete_volume(volume_id, source_id)
         raw_info = await volumes.create(volume_id, round_up_to_block(size))
         await confirm()
         disk = await volumes.attach(volume_id, self._service.owner, raw_info.writer)
         try:
             for begin, length in await self._service.env.offload(lambda: list(target.data_runs())):
-                for offset in range(begin, begin + length, PIECE_BYTES):
-                    count = min(PIECE_BYTES, begin + length - offset)
+                for offset in range(begin, begin + length, CHUNK_BYTES):
+                    count = min(CHUNK_BYTES, begin + length - offset)
                     chunk = await self._service.env.offload(
                         lambda offset=offset, count=count: target.read(offset, count)  # type: ignore[misc]
                     )
@@ -138,5 +140,5 @@ class Converter:
             await disk.flush()
         finally:
             await disk.close()
-        await self._contents.freeze(source_id, raw=True)
+        await self._image_store.freeze(source_id, raw=True)
         return size

@@ -20,7 +20,9 @@ async def inspect_volume(disk: Disk, size: int) -> Finding:
         for _ in range(READ_COUNT_MAX):
             end = min(request.offset + min(request.length, READ_BYTES_MAX), size)
             data = (
-                bytes(await disk.read(request.offset, end - request.offset)) if request.offset < end else b""
+                bytes(await disk.read(request.offset, end - request.offset))
+                if request.offset < end
+                else b""
             )
             request = parser.send(data)
     except StopIteration as done:

@@ -13,9 +13,9 @@ from core.jobs.worker import Finish
 from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged import job_queue, states
-from imaged.content import Contents
+from imaged.content import ImageStore
 from imaged.db import images, tasks
-from imaged.ingest.upload import EMPTY, columns
+from imaged.ingest.upload import NO_DATA_COLUMNS, digest_columns
 from imaged.service import Service
 
 
@@ -27,20 +27,20 @@ async def hash_contents(service: Service, job: Row) -> Finish:
         expected = expected_hash_of(await tasks.list_pending_location_tasks(db, image_id))
     if row is None:
         raise images.image_not_found(image_id)
-    stored = await Contents(service).digest(row["volume_id"], row["size"])
+    stored = await ImageStore(service).digest(row["volume_id"], row["size"])
     mismatch = hash_mismatch_message(expected, stored.hash_value)
 
     async def finish(db: Connection) -> None:
         current = await images.get(db, image_id)
         if current is None or current["volume_id"] != row["volume_id"]:
             return
-        changes = columns(stored)
+        changes = digest_columns(stored)
         if current["status"] == states.IMPORTING and mismatch:
-            await job_queue.discard(db, service, row["volume_id"])
-            changes = {**EMPTY, "status": states.QUEUED}
+            await job_queue.queue_discard(db, service, row["volume_id"])
+            changes = {**NO_DATA_COLUMNS, "status": states.QUEUED}
         elif current["status"] == states.IMPORTING:
             changes["status"] = states.ACTIVE
-        await images.change(db, current, service.now_us(), **changes)
+        await images.update(db, current, service.now_us(), **changes)
         await finish_tasks(db, service, image_id, mismatch)
 
     return finish
@@ -50,9 +50,9 @@ async def on_failure(service: Service, db: Connection, job: Row, reason: str) ->
     """Fail the hash tasks, and kill the image if it was waiting for verification."""
     row = await images.get(db, job["subject_id"])
     if row is not None and row["status"] == states.IMPORTING:
-        await job_queue.discard(db, service, row["volume_id"])
-        changes = {"status": states.KILLED, **EMPTY}
-        await images.change(db, row, service.now_us(), **changes)
+        await job_queue.queue_discard(db, service, row["volume_id"])
+        changes = {"status": states.KILLED, **NO_DATA_COLUMNS}
+        await images.update(db, row, service.now_us(), **changes)
     await finish_tasks(db, service, job["subject_id"], reason)
 
 

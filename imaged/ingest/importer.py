@@ -18,21 +18,21 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged import job_queue, limits, quota, states
-from imaged.attributes import split
+from imaged.attributes import split_attributes
 from imaged.db import images, tasks
 from imaged.ingest.upload import (
-    EMPTY,
+    NO_DATA_COLUMNS,
     Uploader,
-    boot_form,
-    columns,
     deleted_during_upload,
-    stored_of,
+    digest_columns,
+    digest_of,
+    initial_boot_form,
 )
 from imaged.service import STORE, Service
 
 DIRECT, WEB, COPY = "glance-direct", "web-download", "copy-image"
 METHODS = (DIRECT, WEB, COPY)
-DIED = "the worker process died"
+WORKER_DIED = "the worker process died"
 PROGRESS_EVERY_US = 2_000_000
 MIB = 1 << 20
 # Statuses of an image that is waiting for data or for an import.
@@ -50,7 +50,7 @@ class Importer:
     async def perform(self, service: Service, job: Row) -> Finish:
         """Run a job's import task. Every failure is raised as Refused."""
         if job["attempts"] > 1:
-            raise Refused("Died", DIED)
+            raise Refused("Died", WORKER_DIED)
         task_id = job["parameters"]["task_id"]
         async with service.database.write() as db:
             changes = {"status": states.PROCESSING, "updated_us": service.now_us()}
@@ -72,16 +72,18 @@ class Importer:
         else:
             method = task["input"]["import_req"]["method"]["name"]
             url = str(task["input"]["import_req"]["method"].get("uri", ""))
-            image = await self._begin(task["image_id"], fresh=method == WEB)
+            image = await self._start_import(task["image_id"], fresh=method == WEB)
         if method != WEB:
-            stored = stored_of(image)
-            return self._activation_callback(job, image, await self._uploader.finish(image, stored))
+            stored = digest_of(image)
+            return self._activation_callback(
+                job, image, await self._uploader.screen_and_freeze(image, stored)
+            )
         async with job_queue.discard_on_abort(self._service, image["volume_id"]):
             async with self._fetcher.open(url) as download:
                 chunks = with_progress(self._service, task["id"], download)
                 stored = await self._uploader.store_data(image, chunks, download.length)
-            virtual_size = await self._uploader.finish(image, stored)
-        return self._activation_callback(job, image, virtual_size, **columns(stored))
+            virtual_size = await self._uploader.screen_and_freeze(image, stored)
+        return self._activation_callback(job, image, virtual_size, **digest_columns(stored))
 
     def _activation_callback(
         self, job: Row, image: Row, virtual_size: int | None, **content_columns: Any
@@ -91,7 +93,7 @@ class Importer:
         async def finish(db: Connection) -> None:
             row, now_us = await images.get(db, image_id), service.now_us()
             if row is None:
-                await job_queue.discard(db, service, image["volume_id"])
+                await job_queue.queue_discard(db, service, image["volume_id"])
                 await tasks.finish(
                     db, task_id, now_us, message=deleted_during_upload(image_id).message
                 )
@@ -103,18 +105,24 @@ class Importer:
                 except Fault as fault:
                     await on_failure(service, db, job, fault.message)
                     return
-            changes = {"virtual_size": virtual_size, "boot_form": boot_form(row), **content_columns}
+            changes = {
+                "virtual_size": virtual_size,
+                "boot_form": initial_boot_form(row),
+                **content_columns,
+            }
             changes |= {"task_id": None, "failed_import": ""}
-            await images.change(db, row, now_us, status=states.ACTIVE, **changes)
-            if changes["boot_form"] == states.WANTED:
+            await images.update(db, row, now_us, status=states.ACTIVE, **changes)
+            if changes["boot_form"] == states.REQUESTED:
                 await job_queue.add(
-                    db, service, job_queue.job(service, job_queue.CONVERT, image_id, row["owner"])
+                    db,
+                    service,
+                    job_queue.create_job(service, job_queue.CONVERT, image_id, row["owner"]),
                 )
             await tasks.finish(db, task_id, now_us, result={"image_id": image_id})
 
         return finish
 
-    async def _begin(self, image_id: str, *, fresh: bool) -> Row:
+    async def _start_import(self, image_id: str, *, fresh: bool) -> Row:
         """Move the image to `importing`.
 
         A download gets a new volume, and staged data counts against the size quota from now on.
@@ -131,10 +139,10 @@ class Importer:
                 )
             volume = {"volume_id": self._service.new_volume_id()} if fresh else {}
             now_us = self._service.now_us()
-            return await images.move(db, row, states.IMPORTING, now_us, **volume)
+            return await images.transition(db, row, states.IMPORTING, now_us, **volume)
 
     async def _new_image(self, task: Row) -> Row:
-        base, properties = split(dict(task["input"]["image_properties"]))
+        base, properties = split_attributes(dict(task["input"]["image_properties"]))
         image_id = str(base.pop("id", None) or self._service.new_id()).lower()
         base.setdefault("disk_format", task["input"]["import_from_format"])
         base.setdefault("container_format", "bare")
@@ -145,7 +153,7 @@ class Importer:
         async with self._service.database.write() as db:
             await images.create(db, row)
             await rows.update(db, tasks.TABLE, task["id"], {"image_id": image_id})
-        return await self._begin(image_id, fresh=True)
+        return await self._start_import(image_id, fresh=True)
 
 
 async def with_progress(service: Service, task_id: str, download: Download) -> AsyncIterator[bytes]:
@@ -183,6 +191,6 @@ async def on_failure(service: Service, db: Connection, job: Row, reason: str) ->
     if row["status"] == states.IMPORTING and row["size"] is not None:
         changes["status"] = states.UPLOADING
     elif row["status"] == states.IMPORTING:
-        await job_queue.discard(db, service, row["volume_id"])
-        changes |= {"status": states.QUEUED, **EMPTY}
-    await images.change(db, row, now_us, **changes)
+        await job_queue.queue_discard(db, service, row["volume_id"])
+        changes |= {"status": states.QUEUED, **NO_DATA_COLUMNS}
+    await images.update(db, row, now_us, **changes)

@@ -43,12 +43,12 @@ class ScratchFile:
         """Return the file size in bytes."""
         return os.fstat(self.fd).st_size
 
-    def grant(self) -> None:
+    def grant_write_access(self) -> None:
         """Make the file writable by the sandbox user."""
         if os.geteuid() == 0:
             os.fchown(self.fd, NOBODY, NOBODY)
 
-    def readable(self) -> int:
+    def read_only_fd(self) -> int:
         """Return a read-only descriptor for the sandbox user."""
         assert self._reader is not None
         os.fchmod(self.fd, 0o444)

@@ -22,16 +22,16 @@ from core.jobs.worker import Finish, Worker
 from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged import job_queue, limits, states
-from imaged.content import HASH_ALGORITHM, Contents, Stored
+from imaged.content import HASH_ALGORITHM, DataDigest, ImageStore
 from imaged.db import images
-from imaged.formats.detect import CONVERTED, bootable, rejection_reason
+from imaged.formats.detect import CONVERTIBLE_FORMATS, boot_source_format, rejection_reason
 from imaged.formats.finding import Finding
 from imaged.ingest.format_check import inspect_volume
 from imaged.service import Service
 
 log = logging.getLogger("ringstack.imaged")
 
-EMPTY: dict[str, Any] = {
+NO_DATA_COLUMNS: dict[str, Any] = {
     "volume_id": "",
     "size": None,
     "virtual_size": None,
@@ -50,35 +50,37 @@ def deleted_during_upload(image_id: str) -> Fault:
     )
 
 
-class Claim(NamedTuple):
+class UploadClaim(NamedTuple):
     """Reservation of an image for one upload: its row, the upload job and the start time.
 
-    `began_s` is on the event loop's clock.
+    `started_s` is on the event loop's clock.
     """
 
     row: Row
-    work: Row
-    began_s: float
+    job_row: Row
+    started_s: float
 
 
 class Uploader:
     """Handler of direct uploads, staged uploads and the final steps of an import."""
 
-    def __init__(self, service: Service, image_store: Contents, worker: Worker[Service]) -> None:
+    def __init__(self, service: Service, image_store: ImageStore, worker: Worker[Service]) -> None:
         self._service = service
-        self._contents = image_store
+        self._image_store = image_store
         self._worker = worker
 
-    async def claim(self, db: Connection, row: Row, status: str) -> Claim:
+    async def claim(self, db: Connection, row: Row, status: str) -> UploadClaim:
         """Reserve an image for this request's upload, or raise Fault 409."""
         service, started_s = self._service, asyncio.get_running_loop().time()
         volume_id = service.new_volume_id()
-        row = await images.move(db, row, status, service.now_us(), volume_id=volume_id)
-        job = job_queue.job(service, job_queue.INTAKE, row["id"], row["owner"], volume_id=volume_id)
-        return Claim(row, await self._worker.begin(db, job), started_s)
+        row = await images.transition(db, row, status, service.now_us(), volume_id=volume_id)
+        job = job_queue.create_job(
+            service, job_queue.UPLOAD, row["id"], row["owner"], volume_id=volume_id
+        )
+        return UploadClaim(row, await self._worker.begin(db, job), started_s)
 
     async def upload(
-        self, claim: Claim, chunks: AsyncIterator[bytes], size_hint: int | None
+        self, claim: UploadClaim, chunks: AsyncIterator[bytes], size_hint: int | None
     ) -> None:
         """Store a claimed image's data and activate the image.
 
@@ -87,20 +89,20 @@ class Uploader:
         """
         async with self._roll_back_on_failure(claim):
             stored = await self.store_data(claim.row, chunks, size_hint)
-            virtual_size = await self.finish(claim.row, stored)
-            content_columns = {**columns(stored), "virtual_size": virtual_size}
-            await self._end(claim, states.ACTIVE, **content_columns)
+            virtual_size = await self.screen_and_freeze(claim.row, stored)
+            content_columns = {**digest_columns(stored), "virtual_size": virtual_size}
+            await self._commit(claim, states.ACTIVE, **content_columns)
 
     async def stage(
-        self, claim: Claim, chunks: AsyncIterator[bytes], size_hint: int | None
+        self, claim: UploadClaim, chunks: AsyncIterator[bytes], size_hint: int | None
     ) -> None:
         """Store a claimed image's data for a later import. Raises Fault like `upload`."""
         async with self._roll_back_on_failure(claim):
             stored = await self.store_data(claim.row, chunks, size_hint)
-            await self._end(claim, states.UPLOADING, **columns(stored))
+            await self._commit(claim, states.UPLOADING, **digest_columns(stored))
 
     @contextlib.asynccontextmanager
-    async def _roll_back_on_failure(self, claim: Claim) -> AsyncIterator[None]:
+    async def _roll_back_on_failure(self, claim: UploadClaim) -> AsyncIterator[None]:
         """Hold the upload job's lease, and roll the upload back if it fails or is cancelled.
 
         Raises:
@@ -110,14 +112,14 @@ class Uploader:
         try:
             async with (
                 job_queue.discard_on_abort(self._service, claim.row["volume_id"]),
-                self._worker.hold(claim.work, claim.began_s),
+                self._worker.hold(claim.job_row, claim.started_s),
             ):
                 try:
                     yield
                 except BaseException:
                     async with database.write() as db:
-                        await undo(db, self._service, claim.work)
-                        await job_queue.JOBS.end(db, claim.work["id"])
+                        await roll_back_upload(db, self._service, claim.job_row)
+                        await job_queue.JOBS.end(db, claim.job_row["id"])
                     raise
         except AttemptLost:
             async with database.read() as db:
@@ -127,26 +129,26 @@ class Uploader:
                 f"Image {image_id} is now receiving its data from another request."
             ) from None
 
-    async def _end(self, claim: Claim, status: str, **changes: Any) -> None:
+    async def _commit(self, claim: UploadClaim, status: str, **changes: Any) -> None:
         async with self._service.database.write() as db:
             row = await images.get(db, claim.row["id"])
             if row is None:
                 raise deleted_during_upload(claim.row["id"])
             # The size starts to count now, and other images may have used up the quota.
             await limits.check_bytes(db, row, changes["size"])
-            await images.change(db, row, self._service.now_us(), status=status, **changes)
-            await job_queue.JOBS.end(db, claim.work["id"])
+            await images.update(db, row, self._service.now_us(), status=status, **changes)
+            await job_queue.JOBS.end(db, claim.job_row["id"])
 
     async def store_data(
         self, row: Row, chunks: AsyncIterator[bytes], size_hint: int | None
-    ) -> Stored:
+    ) -> DataDigest:
         """Write data to the new volume named in the image's row.
 
         Raises:
             Fault: 400 if the size differs from `size_hint`, or 413 if it exceeds a limit.
         """
         try:
-            stored = await self._contents.store(
+            stored = await self._image_store.store(
                 row["volume_id"],
                 self._enforce_quota(row, chunks, size_hint or 0),
                 size_hint=size_hint or 0,
@@ -172,18 +174,18 @@ class Uploader:
                     quota_bytes = await limits.check_bytes(db, row, max(count, declared_size))
             yield chunk
 
-    async def finish(self, row: Row, stored: Stored) -> int | None:
+    async def screen_and_freeze(self, row: Row, stored: DataDigest) -> int | None:
         """Screen and freeze the stored data, and return its virtual size.
 
         Raises:
             Fault: 415 if the data is unsafe or does not match the declared format.
         """
         finding = await self._inspect_format(row, stored.size)
-        await self._contents.freeze(row["volume_id"])
+        await self._image_store.freeze(row["volume_id"])
         return finding.virtual_size
 
     async def _inspect_format(self, row: Row, size: int) -> Finding:
-        disk = await self._contents.view(row["volume_id"], frozen=False)
+        disk = await self._image_store.view(row["volume_id"], frozen=False)
         try:
             finding = await inspect_volume(disk, size)
         finally:
@@ -195,30 +197,30 @@ class Uploader:
         return finding
 
 
-async def undo(db: Connection, service: Service, job_row: Row) -> None:
+async def roll_back_upload(db: Connection, service: Service, job_row: Row) -> None:
     """Return the image to `queued` and discard the volume of this upload attempt."""
     row, volume_id = await images.get(db, job_row["subject_id"]), job_row["parameters"]["volume_id"]
     if row is not None and row["volume_id"] == volume_id:
-        await images.change(db, row, service.now_us(), status=states.QUEUED, **EMPTY)
-    await job_queue.discard(db, service, volume_id)
+        await images.update(db, row, service.now_us(), status=states.QUEUED, **NO_DATA_COLUMNS)
+    await job_queue.queue_discard(db, service, volume_id)
 
 
 async def roll_back_abandoned(service: Service, job_row: Row) -> Finish:
     """Job handler that rolls back an upload whose request no longer holds the job."""
 
     async def finish(db: Connection) -> None:
-        await undo(db, service, job_row)
+        await roll_back_upload(db, service, job_row)
 
     return finish
 
 
-def boot_form(row: Row) -> str:
-    """Return an image's `boot_form` state: WANTED if its format needs conversion."""
-    source_format = bootable(row["disk_format"], row["container_format"])
-    return states.WANTED if source_format in CONVERTED else str(row["boot_form"])
+def initial_boot_form(row: Row) -> str:
+    """Return an image's `initial_boot_form` state: WANTED if its format needs conversion."""
+    source_format = boot_source_format(row["disk_format"], row["container_format"])
+    return states.REQUESTED if source_format in CONVERTIBLE_FORMATS else str(row["boot_form"])
 
 
-def columns(stored: Stored) -> dict[str, Any]:
+def digest_columns(stored: DataDigest) -> dict[str, Any]:
     """Return the image table's columns for the size and digests of stored data."""
     return {
         "size": stored.size,
@@ -228,6 +230,6 @@ def columns(stored: Stored) -> dict[str, Any]:
     }
 
 
-def stored_of(row: Row) -> Stored:
+def digest_of(row: Row) -> DataDigest:
     """Return the size and digests recorded in an image's row."""
-    return Stored(row["size"], row["checksum"], row["os_hash_value"])
+    return DataDigest(row["size"], row["checksum"], row["os_hash_value"])

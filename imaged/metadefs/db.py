@@ -29,7 +29,7 @@ RESOURCE_TYPES = (
 )
 
 
-async def namespace(db: Connection, name: str) -> Row:
+async def get_namespace(db: Connection, name: str) -> Row:
     """Return a namespace by name, or raise Fault 404."""
     row = await rows.fetch_one(db, sa.select(NAMESPACES).where(NAMESPACES.c.namespace == name))
     if row is None:
@@ -42,7 +42,7 @@ def namespace_not_found(name: str) -> Fault:
     return Fault(404, f"Namespace {name} not found")
 
 
-async def namespaces(db: Connection) -> list[Row]:
+async def list_namespaces(db: Connection) -> list[Row]:
     """Return all namespaces."""
     return await rows.fetch_all(db, sa.select(NAMESPACES))
 
@@ -111,7 +111,7 @@ async def _find_definition(db: Connection, namespace_id: str, kind: str, name: s
     return await rows.fetch_one(db, statement)
 
 
-async def definition(db: Connection, namespace_row: Row, kind: str, name: str) -> Row:
+async def get_definition(db: Connection, namespace_row: Row, kind: str, name: str) -> Row:
     """Return a definition by kind and name, or raise Fault 404."""
     row = await _find_definition(db, namespace_row["id"], kind, name)
     if row is None:
@@ -151,7 +151,9 @@ def duplicate_error(namespace_row: Row, kind: str, name: str) -> Fault:
     )
 
 
-async def replace_definition(db: Connection, namespace_row: Row, old: Row, body: Row, now_us: int) -> Row:
+async def replace_definition(
+    db: Connection, namespace_row: Row, old: Row, body: Row, now_us: int
+) -> Row:
     """Replace and possibly rename a definition; raise Fault 409 if the name is used."""
     name = body["name"]
     if (
@@ -180,7 +182,7 @@ async def delete_all_definitions(db: Connection, namespace_id: str, kind: str) -
     )
 
 
-async def associations(db: Connection, namespace_id: str) -> list[Row]:
+async def list_associations(db: Connection, namespace_id: str) -> list[Row]:
     """Return a namespace's resource type associations, sorted by name."""
     statement = sa.select(ASSOCIATIONS).where(ASSOCIATIONS.c.namespace_id == namespace_id)
     return await rows.fetch_all(db, statement.order_by(ASSOCIATIONS.c.name))
@@ -188,7 +190,7 @@ async def associations(db: Connection, namespace_id: str) -> list[Row]:
 
 async def associate(db: Connection, namespace_row: Row, row: Row) -> None:
     """Associate a namespace with a resource type, or raise Fault 409 if it already is."""
-    for other in await associations(db, namespace_row["id"]):
+    for other in await list_associations(db, namespace_row["id"]):
         if other["name"] == row["name"]:
             raise conflict(
                 "The metadata definition resource-type association of "

@@ -129,15 +129,15 @@ NAMESPACES: tuple[Row, ...] = (
 async def load(service: Service) -> None:
     """Create the default definitions if there are no images or definitions yet."""
     async with service.database.read() as db:
-        if await _is_filled(db):
+        if await _has_data(db):
             return
     async with service.database.write() as db:
-        if await _is_filled(db):  # Another process created them first.
+        if await _has_data(db):  # Another process created them first.
             return
         for body in NAMESPACES:
             shared = {"visibility": "public", "protected": True}
             await metadefs_db.create(db, service, {**body, **shared}, owner="")
 
 
-async def _is_filled(db: Connection) -> bool:
+async def _has_data(db: Connection) -> bool:
     return bool(await rows.count(db, metadefs_db.NAMESPACES) or await rows.count(db, image.image))

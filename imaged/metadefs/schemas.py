@@ -21,7 +21,7 @@ from imaged.schemas import READ_ONLY_TEXT, TEXT, TIME, Schema, closed_schema, co
 TYPES = ("array", "boolean", "integer", "number", "object", "string")
 COUNT: Schema = {"$ref": "#/definitions/positiveInteger"}
 COUNT_OR_0: Schema = {"$ref": "#/definitions/positiveIntegerDefault0"}
-TEXTS: Schema = {"$ref": "#/definitions/stringArray"}
+STRING_ARRAY: Schema = {"$ref": "#/definitions/stringArray"}
 PROPERTIES: Schema = {"$ref": "#/definitions/property"}
 PROPERTY: Schema = {
     "name": {"type": "string", "maxLength": 80},
@@ -29,7 +29,7 @@ PROPERTY: Schema = {
     "description": TEXT,
     "operators": {"type": "array", "items": TEXT},
     "type": {"type": "string", "enum": [*TYPES, None]},
-    "required": TEXTS,
+    "required": STRING_ARRAY,
     "minimum": {"type": "number"},
     "maximum": {"type": "number"},
     "maxLength": COUNT,
@@ -75,7 +75,7 @@ ASSOCIATION: Schema = {
 OBJECT: Schema = {
     "name": {"type": "string", "maxLength": 255},
     "description": TEXT,
-    "required": TEXTS,
+    "required": STRING_ARRAY,
     "properties": PROPERTIES,
     "schema": READ_ONLY_TEXT,
     "self": READ_ONLY_TEXT,
@@ -113,7 +113,7 @@ NAMESPACE: Schema = {
             "properties": {
                 "name": TEXT,
                 "description": TEXT,
-                "required": TEXTS,
+                "required": STRING_ARRAY,
                 "properties": PROPERTIES,
             },
         },
@@ -150,16 +150,16 @@ def _number(value: Any, where: str) -> None:
         raise invalid_field(where, value, "is not of type 'number'")
 
 
-_TEXTS = array(text(), unique=True)
+_STRING_ARRAY = array(text(), unique=True)
 _COUNT = integer(0)
 _TYPE = nullable(choice(*TYPES))
-_ATTRIBUTE: dict[str, Check] = {
+_PROPERTY: dict[str, Check] = {
     "name": text(0, 80),
     "title": text(),
     "description": text(),
     "operators": array(text()),
     "type": _TYPE,
-    "required": _TEXTS,
+    "required": _STRING_ARRAY,
     "minimum": _number,
     "maximum": _number,
     "maxLength": _COUNT,
@@ -175,31 +175,31 @@ _ATTRIBUTE: dict[str, Check] = {
     "additionalItems": boolean,
 }
 # Names become URL path segments, so a slash would make them unreachable.
-_NAMED = r"[^/\0]+"
+_NAME_PATTERN = r"[^/\0]+"
 
 
 def _properties(value: Any, where: str) -> None:
     if not isinstance(value, dict):
         raise invalid_field(where, value, "is not of type 'object'")
-    check = ObjectSchema(_ATTRIBUTE, ["title", "type"], more=False)
+    check = ObjectSchema(_PROPERTY, ["title", "type"], more=False)
     for name, attribute in value.items():
         check(attribute, f"{where}.{name}")
 
 
 _OBJECT: dict[str, Check] = {
-    "name": text(1, 255, pattern=_NAMED),
+    "name": text(1, 255, pattern=_NAME_PATTERN),
     "description": nullable(text()),
-    "required": _TEXTS,
+    "required": _STRING_ARRAY,
     "properties": _properties,
 }
 _ASSOCIATION: dict[str, Check] = {
-    "name": text(1, 80, pattern=_NAMED),
+    "name": text(1, 80, pattern=_NAME_PATTERN),
     "prefix": nullable(text(0, 80)),
     "properties_target": nullable(text(0, 80)),
 }
-_TAG: dict[str, Check] = {"name": text(1, 80, pattern=_NAMED)}
-CHECK_ATTRIBUTE = ObjectSchema(
-    {**_ATTRIBUTE, "name": text(1, 80, pattern=_NAMED)}, ["name", "title", "type"], more=False
+_TAG: dict[str, Check] = {"name": text(1, 80, pattern=_NAME_PATTERN)}
+CHECK_PROPERTY = ObjectSchema(
+    {**_PROPERTY, "name": text(1, 80, pattern=_NAME_PATTERN)}, ["name", "title", "type"], more=False
 )
 CHECK_OBJECT = ObjectSchema({**_OBJECT, "schema": text(), "self": text()}, ["name"], more=False)
 CHECK_TAG = ObjectSchema(_TAG, ["name"], more=False)
@@ -207,7 +207,7 @@ CHECK_TAGS = ObjectSchema({"tags": array(CHECK_TAG)}, ["tags"], more=False)
 CHECK_ASSOCIATION = ObjectSchema(_ASSOCIATION, ["name"], more=False)
 CHECK_NAMESPACE = ObjectSchema(
     {
-        "namespace": text(1, 80, pattern=_NAMED),
+        "namespace": text(1, 80, pattern=_NAME_PATTERN),
         "display_name": nullable(text(0, 80)),
         "description": nullable(text(0, 500)),
         "visibility": choice("public", "private"),

@@ -80,14 +80,14 @@ def _with_type(table: sa.Table) -> sa.Select[Any]:
 
 # A server is billed from first boot to deletion, even while stopped. It is not billed while shelved
 # and offloaded from its host.
-RUNNING = (
+IS_BILLABLE_SERVER = (
     server.c.deleted_us == 0,
     server.c.launched_us.is_not(None),
     server.c.vm_state != states.OFFLOADED,
 )
 Kind = tuple[sa.Table, sa.Select[Any], Callable[[Row], BillableState]]
 KINDS: Mapping[str, Kind] = {
-    "server": (server, sa.select(server).where(*RUNNING), _server),
+    "server": (server, sa.select(server).where(*IS_BILLABLE_SERVER), _server),
     "volume": (volume, _with_type(volume).where(volume.c.placed), _volume),
     "snapshot": (snapshot, _with_type(snapshot), _volume),
     "image": (image, sa.select(image).where(image.c.status.in_(READABLE)), _image),

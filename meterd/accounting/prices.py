@@ -31,7 +31,7 @@ from meterd.accounting.billable_resources import KINDS
 from meterd.collection.yaml_lines import read
 from meterd.metrics.fault import invalid_value
 from meterd.metrics.validators import Path as Place
-from meterd.metrics.validators import fields, listed, mapping, text
+from meterd.metrics.validators import fields, list_of, mapping, text
 
 FILE = "prices.yaml"
 HOUR_US = 3_600_000_000
@@ -108,10 +108,10 @@ def _date(value: Any, path: Place = ()) -> int:
     return (parsed - dt.datetime(1970, 1, 1, tzinfo=dt.UTC)) // dt.timedelta(microseconds=1)
 
 
-CHECK = fields(
+FILE_SCHEMA = fields(
     {
         "currency": text(3, 3),
-        "prices": listed(
+        "prices": list_of(
             fields({"from": _date, **dict.fromkeys(UNITS, _by_product)}, ("from",)), most=LISTS_MAX
         ),
     },
@@ -133,9 +133,9 @@ _Loader.yaml_implicit_resolvers = {
 }
 
 
-def prices_of(source: str) -> Prices:
+def parse_prices(source: str) -> Prices:
     """Parse a price file, or raise Refused with the line number of the error."""
-    document = read(source, CHECK, _Loader)
+    document = read(source, FILE_SCHEMA, _Loader)
     lists = [
         PriceList(entry["from"], {name: entry[name] for name in entry if name != "from"})
         for entry in document["prices"]
@@ -156,7 +156,7 @@ def load(directory: Path | None) -> Prices:
     except (OSError, UnicodeDecodeError) as error:
         raise Refused("BadPrices", f"{FILE}: {error}") from None
     try:
-        return prices_of(source) if source else NO_PRICES
+        return parse_prices(source) if source else NO_PRICES
     except Refused as error:
         raise Refused("BadPrices", f"{FILE}, {error.message}") from None
 
@@ -177,7 +177,9 @@ def charges(row: Row, start_us: int, end_us: int, prices: Prices) -> list[Charge
             (price_list for price_list in reversed(prices.lists) if price_list.start_us <= first),
             None,
         )
-        price = None if current_list is None else current_list.unit_price(row["kind"], row["product"])
+        price = (
+            None if current_list is None else current_list.unit_price(row["kind"], row["product"])
+        )
         units = Fraction((last - first) * row["quantity"], HOUR_US * UNITS[row["kind"]][1])
         period_charges.append(Charge(first, last, price, units * (price or 0)))
     return period_charges

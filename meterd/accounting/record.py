@@ -32,7 +32,7 @@ log = logging.getLogger("ringstack.usage")
 CHECK_EVERY_S = 3600
 POLL_INTERVAL_S = 60.0
 NAME_CHARS = 255
-FILLED = frozenset(
+BILLED_FROM_UPLOAD = frozenset(
     {"image"}
 )  # Billing starts when the content arrives, which may be long after creation.
 
@@ -42,16 +42,16 @@ class UsageRecorder:
 
     def __init__(self, service: Service) -> None:
         self._service, self._database = service, service.database
-        self._settings = SettingsFile(service.choices)
+        self._settings = SettingsFile(service.policy_dir)
 
     def subscribe(self) -> None:
         """Register the recorder as an accounting hook for all write transactions."""
-        self._database.accounts.append(self.record_changes)
+        self._database.accounting_hooks.append(self.record_changes)
 
     async def record_changes(self, db: Connection, changes: Changes) -> None:
         """Update the usage rows of changed resources. If this fails, `check` repairs it."""
         for kind in sorted(changes.keys() & KINDS.keys()):
-            await self._write(db, kind, changes[kind], begins_now=kind in FILLED)
+            await self._write(db, kind, changes[kind], begins_now=kind in BILLED_FROM_UPLOAD)
 
     async def _write(
         self, db: Connection, kind: str, names: Collection[str], *, begins_now: bool = False
@@ -75,9 +75,9 @@ class UsageRecorder:
                     await rows.update(db, usage, row["id"], {"end_us": end_us})
             if state is not None:
                 start_us = now_us if begins_now or name in rows_by_resource else state.since_us
-                await rows.insert(db, usage, await self._row(db, kind, name, state, start_us))
+                await rows.insert(db, usage, await self._new_row(db, kind, name, state, start_us))
 
-    async def _row(
+    async def _new_row(
         self, db: Connection, kind: str, name: str, state: BillableState, start_us: int
     ) -> Row:
         owner = await rows.by_id(db, identity.project, state.project_id)
@@ -114,7 +114,9 @@ class UsageRecorder:
             async with self._database.read() as db:
                 current = await billable_resources(db, kind)
                 open_query = sa.select(usage).where(usage.c.kind == kind, usage.c.end_us.is_(None))
-                open_rows = {row["resource_id"]: row for row in await rows.fetch_all(db, open_query)}
+                open_rows = {
+                    row["resource_id"]: row for row in await rows.fetch_all(db, open_query)
+                }
             outdated_ids = [
                 name
                 for name in sorted(current.keys() | open_rows.keys())
@@ -122,7 +124,9 @@ class UsageRecorder:
             ]
             if outdated_ids and open_rows:
                 log.warning(
-                    "usage records were out of date for %d resources of type %s", len(outdated_ids), kind
+                    "usage records were out of date for %d resources of type %s",
+                    len(outdated_ids),
+                    kind,
                 )
             for at in range(0, len(outdated_ids), BATCH_SIZE):
                 async with self._database.write() as db:
@@ -131,7 +135,9 @@ class UsageRecorder:
         return count
 
     async def _purge_expired(self) -> None:
-        until_us = self._service.now_us() - self._settings.now().usage_s * periodic_lease.SECOND_US
+        until_us = (
+            self._service.now_us() - self._settings.current().usage_s * periodic_lease.SECOND_US
+        )
         async with self._database.write() as db:
             await rows.delete(db, usage, usage.c.end_us < until_us)
 

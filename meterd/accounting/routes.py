@@ -19,21 +19,21 @@ from meterd.accounting import prices
 from meterd.accounting.prices import UNITS, Prices
 from meterd.metrics.arguments import instant
 from meterd.metrics.fault import MetricFault, invalid_argument
-from meterd.metrics.times import instant_text
+from meterd.metrics.times import format_timestamp
 from meterd.service import Service
 from meterd.tables.usage import usage
 
 RULE = "ringstack:metric:usage"
 ROWS_MAX = 1000
-PLACES = 12
+DECIMAL_PLACES = 12
 
 
 def decimal_text(value: Fraction) -> str:
-    """Format a fraction as a decimal with at most `PLACES` decimal places."""
+    """Format a fraction as a decimal with at most `DECIMAL_PLACES` decimal places."""
     with localcontext() as context:
         context.prec = 60
         quotient = Decimal(value.numerator) / Decimal(value.denominator)
-        return f"{quotient.quantize(Decimal(1).scaleb(-PLACES)).normalize():f}"
+        return f"{quotient.quantize(Decimal(1).scaleb(-DECIMAL_PLACES)).normalize():f}"
 
 
 def render_charges(
@@ -45,8 +45,8 @@ def render_charges(
         yield {
             "id": row["resource_id"],
             **{name: row[name] for name in names},
-            "start": instant_text(charge.start_us),
-            "end": instant_text(charge.end_us),
+            "start": format_timestamp(charge.start_us),
+            "end": format_timestamp(charge.end_us),
             "seconds": decimal_text(Fraction(charge.end_us - charge.start_us, 1_000_000)),
             "unit": UNITS[row["kind"]][0],
             "price": None if charge.price is None else decimal_text(charge.price),
@@ -68,7 +68,7 @@ class Usage:
 
         `next` is the marker for the next page.
         """
-        start_us, end_us = self._span(call)
+        start_us, end_us = self._parse_period(call)
         conditions = [
             usage.c.start_us < end_us,
             usage.c.end_us.is_(None) | (usage.c.end_us > start_us),
@@ -83,15 +83,15 @@ class Usage:
                 raise forbidden()
             conditions.append(usage.c.project_id == project_id)
         try:
-            price_table = prices.load(self._service.choices)
+            price_table = prices.load(self._service.policy_dir)
         except Refused as error:
             raise MetricFault(503, f"Prices cannot be read: {error.message}") from None
         async with self._service.database.read() as db:
             statement = sa.select(usage).where(*conditions).order_by(usage.c.id).limit(ROWS_MAX)
             usage_rows = await rows.fetch_all(db, statement)
         return {
-            "start": instant_text(start_us),
-            "end": instant_text(end_us),
+            "start": format_timestamp(start_us),
+            "end": format_timestamp(end_us),
             "currency": price_table.currency or None,
             "usage": [
                 charge
@@ -101,7 +101,7 @@ class Usage:
             "next": usage_rows[-1]["id"] if len(usage_rows) == ROWS_MAX else None,
         }
 
-    def _span(self, call: ApiRequest) -> tuple[int, int]:
+    def _parse_period(self, call: ApiRequest) -> tuple[int, int]:
         """Return the requested period in microseconds, capped at now, or raise Fault 400."""
         now_us = self._service.now_us()
         start_ns, end_ns = (instant(call, name, now_us * 1000) for name in ("start", "end"))

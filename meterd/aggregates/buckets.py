@@ -25,7 +25,7 @@ Method = Callable[
 ]  # Arguments: values in time order, each step's first index, each step's count.
 
 
-def _days(days: NDArray[np.int64], letter: str) -> NDArray[np.int64]:
+def _period_start_days(days: NDArray[np.int64], letter: str) -> NDArray[np.int64]:
     """Return the first day of each day's calendar period, in days since 1970."""
     if letter == "W":
         return (days + 4) // 7 * 7 - 4
@@ -38,7 +38,7 @@ def _days(days: NDArray[np.int64], letter: str) -> NDArray[np.int64]:
 def starts(timestamps: Times, step: Step) -> Times:
     """Return the start of each timestamp's step, in nanoseconds since 1970 UTC."""
     if isinstance(step, str):
-        return _days(timestamps // DAY_NS, step) * DAY_NS
+        return _period_start_days(timestamps // DAY_NS, step) * DAY_NS
     return timestamps // step * step
 
 
@@ -84,7 +84,7 @@ def _percentile(percent: int) -> Method:
     return method
 
 
-def _reduced(extreme: np.ufunc) -> Method:
+def _reduce_with(extreme: np.ufunc) -> Method:
     def method(values: Values, first: Times, counts: Times) -> Values:
         del counts
         extremes: Values = extreme.reduceat(values, first)
@@ -108,8 +108,8 @@ METHODS: Mapping[str, Method] = {
     "mean": _mean,
     "std": _std,
     "median": _median,
-    "min": _reduced(np.fmin),  # Gnocchi's min ignores NaN, but its max does not.
-    "max": _reduced(np.maximum),
+    "min": _reduce_with(np.fmin),  # Gnocchi's min ignores NaN, but its max does not.
+    "max": _reduce_with(np.maximum),
     "first": _first,
     "last": lambda values, first, counts: values[first + counts - 1],
     "count": _count,
@@ -117,7 +117,7 @@ METHODS: Mapping[str, Method] = {
 }
 
 
-def aggregated(series: Series, step: Step, method: str) -> Series:
+def aggregate_series(series: Series, step: Step, method: str) -> Series:
     """Aggregate a series to one value per non-empty step.
 
     Raises:

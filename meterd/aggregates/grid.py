@@ -23,24 +23,26 @@ FILLS = {
     "full_bfill": BACKWARD + FORWARD,
 }
 # With these fills, points that still have no value are omitted.
-DROPPING = frozenset({"dropna", *FILLS})
+FILLS_THAT_DROP_GAPS = frozenset({"dropna", *FILLS})
 
 
-def _forward(values: NDArray[np.float64]) -> NDArray[np.float64]:
+def _fill_forward(values: NDArray[np.float64]) -> NDArray[np.float64]:
     """Fill each gap with the preceding value."""
     rows = np.arange(len(values)).reshape(-1, 1)
     last = np.maximum.accumulate(np.where(np.isnan(values), 0, rows), axis=0)
     return np.take_along_axis(values, last, axis=0)
 
 
-def filled(values: NDArray[np.float64], fill: Fill) -> NDArray[np.float64]:
+def fill_gaps(values: NDArray[np.float64], fill: Fill) -> NDArray[np.float64]:
     """Fill gaps from adjacent points in time, if `fill` names such a method."""
     for direction in FILLS.get(fill, "") if isinstance(fill, str) else "":
-        values = _forward(values) if direction == FORWARD else _forward(values[::-1])[::-1]
+        values = (
+            _fill_forward(values) if direction == FORWARD else _fill_forward(values[::-1])[::-1]
+        )
     return values
 
 
-def grid_of(series_list: Sequence[Series], step: int, fill: Fill) -> Grid:
+def build_grid(series_list: Sequence[Series], step: int, fill: Fill) -> Grid:
     """Align the series in one grid, or raise Unaggregable if it is too large."""
     times, row_indexes = np.unique(
         np.concatenate([series.timestamps for series in series_list]), return_inverse=True
@@ -58,10 +60,10 @@ def grid_of(series_list: Sequence[Series], step: int, fill: Fill) -> Grid:
         end = offset + len(series.timestamps)
         values[row_indexes[offset:end], column] = series.values
         offset = end
-    return Grid(step, times, filled(values, fill))
+    return Grid(step, times, fill_gaps(values, fill))
 
 
-def overlapping(grid: Grid, needed_percent: float, *, open_start: bool, open_end: bool) -> Grid:
+def trim_to_overlap(grid: Grid, needed_percent: float, *, open_start: bool, open_end: bool) -> Grid:
     """Trim a grid's open ends to the timestamps that all metrics share.
 
     Raises:

@@ -22,11 +22,11 @@ T = TypeVar("T")
 CancelCheck = Callable[[], None]
 
 # Up to this many values take a few milliseconds, so a thread is not worthwhile.
-SMALL = 20_000
+INLINE_VALUES_MAX = 20_000
 THREADS = ThreadPoolExecutor(CONCURRENT_CALCULATIONS, "calculations")
 
 
-async def in_thread(work: Callable[[CancelCheck], T]) -> T:
+async def run_cancellable(work: Callable[[CancelCheck], T]) -> T:
     """Run `work` in a thread and return its result.
 
     `work` must frequently call the cancellation check passed to it.
@@ -52,10 +52,10 @@ async def run_in_thread(size: int, work: Callable[P, T], *args: P.args, **kwargs
 
     The event loop runs other tasks at least once first.
     """
-    if size <= SMALL:
+    if size <= INLINE_VALUES_MAX:
         await asyncio.sleep(0)
         return work(*args, **kwargs)
-    return await in_thread(lambda _: work(*args, **kwargs))
+    return await run_cancellable(lambda _: work(*args, **kwargs))
 
 
 async def run_coroutine_in_thread(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -74,4 +74,4 @@ async def run_coroutine_in_thread(work: Callable[[], Coroutine[Any, Any, T]]) ->
                 return_value: T = end.value
                 return return_value
 
-    return await in_thread(driven)
+    return await run_cancellable(driven)

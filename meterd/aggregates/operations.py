@@ -16,11 +16,11 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from core.errors import Refused
-from meterd.aggregates.buckets import METHODS, RATE, Step, aggregated
+from meterd.aggregates.buckets import METHODS, RATE, Step, aggregate_series
 from meterd.points import Series
 
 SECOND_NS = 1e9
-ROLLED_MAX = 5_000_000  # Total values in all rolling windows, which numpy copies.
+ROLLING_VALUES_MAX = 5_000_000  # Total values in all rolling windows, which numpy copies.
 Numbers = NDArray[Any]
 
 
@@ -47,7 +47,7 @@ class Grid(NamedTuple):
 Node = Grid | float
 Keys = Sequence[Sequence[str]]  # Metric name and aggregation method of each column.
 
-ACROSS: Mapping[str, Callable[..., Any]] = {
+CROSS_METRIC_METHODS: Mapping[str, Callable[..., Any]] = {
     "mean": np.nanmean,
     "median": np.nanmedian,
     "std": np.nanstd,
@@ -85,7 +85,9 @@ UNARY: Mapping[str, Callable[[Any], Any]] = {
 }
 
 
-def evaluate(tree: Any, grid: Grid, keys: Keys, check_cancelled: Callable[[], None] = lambda: None) -> Grid:
+def evaluate(
+    tree: Any, grid: Grid, keys: Keys, check_cancelled: Callable[[], None] = lambda: None
+) -> Grid:
     """Evaluate a validated operation tree on a grid, or raise Unaggregable.
 
     The cancellation check `check_cancelled` is called before each operation.
@@ -93,21 +95,21 @@ def evaluate(tree: Any, grid: Grid, keys: Keys, check_cancelled: Callable[[], No
     with np.errstate(all="ignore"), warnings.catch_warnings():
         warnings.simplefilter("ignore", RuntimeWarning)  # The mean of no values is NaN.
         try:
-            result = _node(tree, grid, keys, check_cancelled)
+            result = _evaluate_node(tree, grid, keys, check_cancelled)
         except TypeError:  # Comparisons produce booleans, which numpy cannot subtract.
             raise Unaggregable(
                 "Comparison results cannot be used as numbers in arithmetic"
             ) from None
-    return _grid(result)
+    return _require_grid(result)
 
 
-def _grid(node: Node) -> Grid:
+def _require_grid(node: Node) -> Grid:
     if not isinstance(node, Grid):
         raise Unaggregable("A number is not a series of measures")
     return node
 
 
-def _node(tree: Any, grid: Grid, keys: Keys, check_cancelled: Callable[[], None]) -> Node:
+def _evaluate_node(tree: Any, grid: Grid, keys: Keys, check_cancelled: Callable[[], None]) -> Node:
     if isinstance(tree, (int, float)):
         return float(tree)
     name, *rest = tree
@@ -117,51 +119,53 @@ def _node(tree: Any, grid: Grid, keys: Keys, check_cancelled: Callable[[], None]
         return grid._replace(values=grid.values[:, columns])
     if name in {"aggregate", "rolling", "resample"}:
         method, *arguments, inner = rest
-        operand_grid = _grid(_node(inner, grid, keys, check_cancelled))
+        operand_grid = _require_grid(_evaluate_node(inner, grid, keys, check_cancelled))
         check_cancelled()
         if name == "aggregate":
-            return _across(method, operand_grid)
-        return (_rolled if name == "rolling" else _resampled)(method, arguments[0], operand_grid)
-    nodes = [_node(operand, grid, keys, check_cancelled) for operand in rest]
+            return _aggregate_columns(method, operand_grid)
+        return (_rolling if name == "rolling" else _resample)(method, arguments[0], operand_grid)
+    nodes = [_evaluate_node(operand, grid, keys, check_cancelled) for operand in rest]
     check_cancelled()
     if name == "clip":
-        return _clipped(nodes)
+        return _clip(nodes)
     if name in BINARY:
-        return _paired(BINARY[name], nodes, rest)
-    operand_grid = _grid(nodes[0])
+        return _apply_binary(BINARY[name], nodes, rest)
+    operand_grid = _require_grid(nodes[0])
     if name in UNARY:
         return operand_grid._replace(values=UNARY[name](operand_grid.values))
-    return _changes(operand_grid, per_second=name == "rateofchangesec")
+    return _rate_of_change(operand_grid, per_second=name == "rateofchangesec")
 
 
-def _method(name: str, values: Numbers, axis: int) -> Numbers:
-    result = np.asarray(ACROSS[name.removeprefix(RATE)](values, axis=axis), np.float64)
+def _apply_method(name: str, values: Numbers, axis: int) -> Numbers:
+    result = np.asarray(
+        CROSS_METRIC_METHODS[name.removeprefix(RATE)](values, axis=axis), np.float64
+    )
     return np.diff(result) if name.startswith(RATE) else result
 
 
-def _across(method: str, grid: Grid) -> Grid:
+def _aggregate_columns(method: str, grid: Grid) -> Grid:
     """Aggregate all columns into one."""
     if grid.values.shape[1] == 0:
         raise Unaggregable("There is nothing to aggregate")
-    values = _method(method, grid.values, 1)
+    values = _apply_method(method, grid.values, 1)
     times = grid.times[1:] if method.startswith(RATE) else grid.times
     return Grid(grid.step, times, values.reshape(-1, 1), joined=True)
 
 
-def _rolled(method: str, window: int, grid: Grid) -> Grid:
+def _rolling(method: str, window: int, grid: Grid) -> Grid:
     """Aggregate each column over a rolling window of `window` points."""
     if window > len(grid.times):
         length = len(grid.times)
         message = f"Rolling window '{window}' is greater than serie length '{length}'"
         raise Unaggregable(message)
-    if window * grid.values.size > ROLLED_MAX:
+    if window * grid.values.size > ROLLING_VALUES_MAX:
         raise Unaggregable("The rolling window is too large for this number of measures")
-    values = _method(method, sliding_window_view(grid.values.T, window, axis=1), -1)
+    values = _apply_method(method, sliding_window_view(grid.values.T, window, axis=1), -1)
     times = grid.times[window - 1 + method.startswith(RATE) :]
     return grid._replace(times=times, values=values.T)
 
 
-def _resampled(method: str, step: int, grid: Grid) -> Grid:
+def _resample(method: str, step: int, grid: Grid) -> Grid:
     """Resample each column to a different step."""
     if not grid.values.shape[1]:
         return grid
@@ -169,14 +173,14 @@ def _resampled(method: str, step: int, grid: Grid) -> Grid:
     if base_method not in METHODS:
         raise Unaggregable(f"'{method}' cannot resample")
     columns = [
-        aggregated(Series(grid.times, column.astype(np.float64)), step, method)
+        aggregate_series(Series(grid.times, column.astype(np.float64)), step, method)
         for column in grid.values.T
     ]
     values = np.array([series.values for series in columns]).T
     return grid._replace(step=step, times=columns[0].timestamps, values=values)
 
 
-def _changes(grid: Grid, *, per_second: bool) -> Grid:
+def _rate_of_change(grid: Grid, *, per_second: bool) -> Grid:
     """Return the differences between adjacent points.
 
     With `per_second`, the first timestamp is kept and has the value NaN.
@@ -195,12 +199,12 @@ def _values(node: Node) -> Any:
     return node.values if isinstance(node, Grid) else node
 
 
-def _paired(
+def _apply_binary(
     operator: Callable[[Any, Any], Any], nodes: Sequence[Node], operands: Sequence[Any]
 ) -> Node:
     grids = [node for node in nodes if isinstance(node, Grid)]
     if len(grids) == 2:
-        _check_same(grids, operands)
+        _check_aligned(grids, operands)
     try:
         values = operator(*(_values(node) for node in nodes))
     except ValueError:
@@ -211,7 +215,7 @@ def _paired(
     return grids[0]._replace(values=values, joined=joined)
 
 
-def _check_same(grids: Sequence[Grid], operands: Sequence[Any]) -> None:
+def _check_aligned(grids: Sequence[Grid], operands: Sequence[Any]) -> None:
     first = grids[0]
     for other in grids[1:]:
         if first.step != other.step or not np.array_equal(first.times, other.times):
@@ -220,9 +224,11 @@ def _check_same(grids: Sequence[Grid], operands: Sequence[Any]) -> None:
             raise Unaggregable(reason)
 
 
-def _clipped(nodes: Sequence[Node]) -> Node:
+def _clip(nodes: Sequence[Node]) -> Node:
     """Clip the first node to a minimum (second node) and optional maximum (third)."""
-    lower_clipped = _paired(np.maximum, nodes[:2], nodes[:2])
+    lower_clipped = _apply_binary(np.maximum, nodes[:2], nodes[:2])
     return (
-        lower_clipped if len(nodes) < 3 else _paired(np.minimum, [lower_clipped, nodes[2]], nodes)
+        lower_clipped
+        if len(nodes) < 3
+        else _apply_binary(np.minimum, [lower_clipped, nodes[2]], nodes)
     )

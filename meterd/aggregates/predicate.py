@@ -14,17 +14,19 @@ from numpy.typing import NDArray
 
 from meterd.aggregates.operations import BINARY
 
-JOINS: Mapping[str, Callable[[Any, Any], Any]] = {
+LOGICAL_OPERATORS: Mapping[str, Callable[[Any, Any], Any]] = {
     **dict.fromkeys(("and", "∧"), np.logical_and),
     **dict.fromkeys(("or", "\N{LOGICAL OR}"), np.logical_or),
 }
 
 
-def evaluate_predicate(query: Any, values: NDArray[np.float64], check_cancelled: Callable[[], None]) -> Any:
+def evaluate_predicate(
+    query: Any, values: NDArray[np.float64], check_cancelled: Callable[[], None]
+) -> Any:
     """Evaluate a query for each value.
 
-    Conditions give 1 for true and 0 for false. The cancellation check `check_cancelled` is called before each
-    operation.
+    Conditions give 1 for true and 0 for false. The cancellation check `check_cancelled` is called
+    before each operation.
     """
     if not isinstance(query, dict):
         return np.float64(query)
@@ -33,7 +35,11 @@ def evaluate_predicate(query: Any, values: NDArray[np.float64], check_cancelled:
         # A generator keeps few operands in memory at a time.
         operands = (evaluate_predicate(operand, values, check_cancelled) for operand in inner)
     else:
-        operands = (operand for operand in (values, evaluate_predicate(inner, values, check_cancelled)))
+        operands = (
+            operand for operand in (values, evaluate_predicate(inner, values, check_cancelled))
+        )
     check_cancelled()
     with np.errstate(all="ignore"):
-        return np.asarray(reduce(JOINS.get(operator) or BINARY[operator], operands), np.float64)
+        return np.asarray(
+            reduce(LOGICAL_OPERATORS.get(operator) or BINARY[operator], operands), np.float64
+        )

@@ -17,9 +17,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from core.errors import Refused
-from meterd.aggregates.buckets import Step, aggregated, start
-from meterd.aggregates.grid import DROPPING, Fill, grid_of, overlapping
-from meterd.aggregates.offload import CancelCheck, in_thread, run_in_thread
+from meterd.aggregates.buckets import Step, aggregate_series, start
+from meterd.aggregates.grid import FILLS_THAT_DROP_GAPS, Fill, build_grid, trim_to_overlap
+from meterd.aggregates.offload import CancelCheck, run_cancellable, run_in_thread
 from meterd.aggregates.operations import SECOND_NS, Grid, Unaggregable, evaluate
 from meterd.aggregates.predicate import evaluate_predicate
 from meterd.aggregates.reading import ReadRequest, Window, aggregate_metrics
@@ -43,7 +43,7 @@ class MetricQuery(msgspec.Struct):
     key: tuple[str, str] = ("", "")
 
 
-class MetricResult(msgspec.Struct):
+class MeasuresRequest(msgspec.Struct):
     """Request for one metric's measures at each granularity, coarsest first.
 
     With `resample`, its single granularity is resampled to that step.
@@ -110,7 +110,9 @@ async def encode_series(series: Sequence[tuple[Step, NDArray[np.int64], Any]]) -
     return b"[" + b",".join(parts) + b"]"
 
 
-async def _series(points: Points, metric: MetricQuery, window: Window) -> list[tuple[int, Series]]:
+async def _read_series(
+    points: Points, metric: MetricQuery, window: Window
+) -> list[tuple[int, Series]]:
     """Read a metric at each of its granularities, coarsest first."""
     series_by_step = []
     for step in sorted(metric.spans, reverse=True):
@@ -122,9 +124,9 @@ async def _series(points: Points, metric: MetricQuery, window: Window) -> list[t
 
 async def measures(points: Points, request: Any) -> bytes:
     """Return one metric's measures as JSON, resampled if requested."""
-    query = msgspec.convert(request, MetricResult, strict=False)
+    query = msgspec.convert(request, MeasuresRequest, strict=False)
     if query.resample is None:
-        series_by_step = await _series(points, query.metric, Window(query.start, query.stop))
+        series_by_step = await _read_series(points, query.metric, Window(query.start, query.stop))
         return await encode_series([(step, *series) for step, series in series_by_step])
     step = query.resample
     if isinstance(step, str) and query.metric.method.startswith("rate:"):
@@ -133,9 +135,9 @@ async def measures(points: Points, request: Any) -> bytes:
     end = query.stop
     if end is not None:  # Extend the window so that the last step is complete.
         end = start(end - 1, step) + (YEAR_NS if isinstance(step, str) else step)
-    ((_, source_series),) = await _series(points, query.metric, Window(begin, end))
+    ((_, source_series),) = await _read_series(points, query.metric, Window(begin, end))
     times, values = await run_in_thread(
-        len(source_series.timestamps), aggregated, source_series, step, query.metric.method
+        len(source_series.timestamps), aggregate_series, source_series, step, query.metric.method
     )
     in_range = slice(
         *np.searchsorted(
@@ -145,7 +147,7 @@ async def measures(points: Points, request: Any) -> bytes:
     return await encode_series([(step, times[in_range], values[in_range])])
 
 
-async def _grids(points: Points, job: Job) -> list[Grid]:
+async def _evaluate_job(points: Points, job: Job) -> list[Grid]:
     """Evaluate a job's operations at each granularity that its metrics share."""
     grids = []
     fill: Fill = float(job.fill) if isinstance(job.fill, int) else job.fill
@@ -154,7 +156,7 @@ async def _grids(points: Points, job: Job) -> list[Grid]:
             ReadRequest(metric.id, metric.method, metric.spans[step]) for metric in job.metrics
         ]
         series_list = await aggregate_metrics(points, reads, step, Window(job.start, job.stop))
-        grids.append(await in_thread(partial(_evaluate_grid, series_list, step, fill, job)))
+        grids.append(await run_cancellable(partial(_evaluate_grid, series_list, step, fill, job)))
     return grids
 
 
@@ -162,24 +164,24 @@ def _evaluate_grid(
     series_list: Sequence[Series], step: int, fill: Fill, job: Job, check_cancelled: CancelCheck
 ) -> Grid:
     """Build the grid and evaluate the job. Even few values can take a long time."""
-    grid = grid_of(series_list, step, fill)
+    grid = build_grid(series_list, step, fill)
     if fill is None:
         ends = {"open_start": job.start is None, "open_end": job.stop is None}
-        grid = overlapping(grid, job.overlap, **ends)
+        grid = trim_to_overlap(grid, job.overlap, **ends)
     return evaluate(job.operations, grid, [metric.key for metric in job.metrics], check_cancelled)
 
 
 def _column(grid: Grid, column: int, fill: Fill) -> tuple[Step, NDArray[np.int64], Any]:
     """Return one series of a grid, without missing values if the fill drops them."""
     values = grid.values[:, column]
-    if isinstance(fill, str) and fill in DROPPING:
+    if isinstance(fill, str) and fill in FILLS_THAT_DROP_GAPS:
         finite = np.isfinite(values.astype(np.float64))
         return grid.step, grid.times[finite], values[finite]
     return grid.step, grid.times, values
 
 
 async def _job_result(points: Points, job: Job) -> dict[str, Any]:
-    grids = await _grids(points, job)
+    grids = await _evaluate_job(points, job)
     if any(grid.joined for grid in grids):
         return {"aggregated": await encode_series([_column(grid, 0, job.fill) for grid in grids])}
     check_length(sum(grid.values.size for grid in grids))
@@ -233,23 +235,25 @@ async def history(points: Points, request: Any) -> list[dict[str, Any]]:
         sums: dict[int, dict[int, float]] = {}
         for job in jobs:
             try:
-                grids = await _grids(points, job)
+                grids = await _evaluate_job(points, job)
             except Unaggregable as error:
                 results.append(
                     {"refused": error.message, "keys": [list(metric.key) for metric in job.metrics]}
                 )
                 break
-            await run_in_thread(sum(len(grid.times) for grid in grids), _add, sums, grids, job)
+            await run_in_thread(
+                sum(len(grid.times) for grid in grids), _add_weighted, sums, grids, job
+            )
             check_length(sum(map(len, sums.values())))
         else:
-            summed = await run_in_thread(sum(map(len, sums.values())), _summed, sums)
+            summed = await run_in_thread(sum(map(len, sums.values())), _sums_to_series, sums)
             count += sum(len(times) for _, times, _ in summed)
             check_length(count)
             results.append({"aggregated": await encode_series(summed)})
     return results
 
 
-def _add(sums: dict[int, dict[int, float]], grids: Sequence[Grid], job: Job) -> None:
+def _add_weighted(sums: dict[int, dict[int, float]], grids: Sequence[Grid], job: Job) -> None:
     for grid in grids:
         if not grid.joined or isinstance(grid.step, str):
             raise Refused("History", "Only aggregated series can be summed over history")
@@ -260,7 +264,7 @@ def _add(sums: dict[int, dict[int, float]], grids: Sequence[Grid], job: Job) -> 
             step_sums[time] = step_sums.get(time, 0.0) + value
 
 
-def _summed(
+def _sums_to_series(
     sums: Mapping[int, Mapping[int, float]],
 ) -> list[tuple[Step, NDArray[np.int64], NDArray[np.float64]]]:
     series_by_step: list[tuple[Step, NDArray[np.int64], NDArray[np.float64]]] = []
@@ -277,10 +281,10 @@ async def search_values(points: Points, request: Any) -> dict[str, bytes]:
     search = msgspec.convert(request, ValueSearch, strict=False)
     matches_by_metric, count = {}, 0
     for metric in search.metrics:
-        series_by_step = await _series(points, metric, Window(search.start, search.stop))
+        series_by_step = await _read_series(points, metric, Window(search.start, search.stop))
         matching_series = []
         for step, (times, values) in series_by_step:
-            result = await in_thread(partial(evaluate_predicate, search.query, values))
+            result = await run_cancellable(partial(evaluate_predicate, search.query, values))
             mask = np.broadcast_to(result, values.shape).astype(bool)
             count += int(mask.sum())
             check_length(count)

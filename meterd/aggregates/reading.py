@@ -8,7 +8,7 @@ from typing import NamedTuple
 import numpy as np
 
 from core.errors import Refused
-from meterd.aggregates.buckets import RATE, aggregated, start
+from meterd.aggregates.buckets import RATE, aggregate_series, start
 from meterd.aggregates.offload import run_in_thread
 from meterd.points import EMPTY_SERIES, Points, Series, merged
 
@@ -57,12 +57,12 @@ async def aggregate_metrics(
     for at in range(0, len(requests), METRICS_PER_BATCH):
         batch = await _aggregate_batch(points, requests[at : at + METRICS_PER_BATCH], step, window)
         count += sum(len(series.timestamps) for series in batch)
-        _check(count)
+        _check_value_count(count)
         results += batch
     return results
 
 
-def _check(count: int) -> None:
+def _check_value_count(count: int) -> None:
     if count > VALUES_MAX:
         message = (
             f"More than {VALUES_MAX} measures: request a shorter time range or a coarser "
@@ -99,11 +99,13 @@ async def _aggregate_batch(
         series = {name: pending.pop(name) for name in metric_ids if name in pending}
         for number, request in enumerate(requests):
             if request.metric_id in series:
-                steps = await _aggregated(
+                steps = await _aggregate_chunk(
                     series[request.metric_id], before.get(request.metric_id), request, step
                 )
-                parts[number].append(_cut(steps, *ranges[number]))
-        _check(sum(len(part.timestamps) for metric_parts in parts for part in metric_parts))
+                parts[number].append(_slice_range(steps, *ranges[number]))
+        _check_value_count(
+            sum(len(part.timestamps) for metric_parts in parts for part in metric_parts)
+        )
 
     width = HOUR_NS
     while at > begin:
@@ -118,28 +120,32 @@ async def _aggregate_batch(
         at = low
     has_rate = any(request.method.startswith(RATE) for request in requests)
     lookback_start = max(0, begin - max(HOUR_NS, 2 * step))
-    await settle(await points.read(metric_ids, lookback_start, begin) if has_rate else {}, metric_ids)
-    return [_joined(metric_parts[::-1]) for metric_parts in parts]
+    await settle(
+        await points.read(metric_ids, lookback_start, begin) if has_rate else {}, metric_ids
+    )
+    return [_concatenate(metric_parts[::-1]) for metric_parts in parts]
 
 
 def _last(series: Series) -> Series:
     return Series(series.timestamps[-1:], series.values[-1:])
 
 
-async def _aggregated(
+async def _aggregate_chunk(
     series: Series, before: Series | None, request: ReadRequest, step: int
 ) -> Series:
     if before is not None and request.method.startswith(RATE):
         series = merged(_last(before), series.timestamps, series.values)
-    return await run_in_thread(len(series.timestamps), aggregated, series, step, request.method)
+    return await run_in_thread(
+        len(series.timestamps), aggregate_series, series, step, request.method
+    )
 
 
-def _cut(series: Series, low: int, high: int) -> Series:
+def _slice_range(series: Series, low: int, high: int) -> Series:
     first, end = np.searchsorted(series.timestamps, (low, high))
     return Series(series.timestamps[first:end], series.values[first:end])
 
 
-def _joined(parts: Sequence[Series]) -> Series:
+def _concatenate(parts: Sequence[Series]) -> Series:
     if not parts:
         return EMPTY_SERIES
     return Series(

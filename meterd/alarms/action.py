@@ -16,9 +16,9 @@ from core.errors import Refused
 from core.http.ssrf import PORTS, Network, check_literal, literal, parse_url
 from meterd.alarms.fault import not_implemented
 
-LOGS = frozenset({"log", "test"})
-WEB = frozenset({"http", "https"})
-TRUST = "trust+"
+LOG_SCHEMES = frozenset({"log", "test"})
+WEB_SCHEMES = frozenset({"http", "https"})
+TRUST_PREFIX = "trust+"
 UNSUPPORTED_SCHEMES = {
     "zaqar": "this cloud has no message queues",
     "trust+zaqar": "this cloud has no message queues",
@@ -26,7 +26,7 @@ UNSUPPORTED_SCHEMES = {
         "it belongs to alarms on members of load balancers, which this cloud does not have"
     ),
 }
-UNVERIFIED = "aodh-alarm-ssl-verify=0"
+NO_VERIFY_OPTION = "aodh-alarm-ssl-verify=0"
 # Signal paths: one with an embedded secret, and the API path that requires authorisation.
 _SIGNAL = re.compile(r"/signal/[\w-]{1,64}/[\w.=-]{1,255}")
 _AUTHORIZED_SIGNAL = re.compile(
@@ -48,8 +48,8 @@ def internal_action(url: str) -> InternalAction | None:
     Raises:
         Refused: A `trust+` URL is not a stack resource signal.
     """
-    with_trust = url.startswith(TRUST)
-    parsed_url = parse_url(url.removeprefix(TRUST))
+    with_trust = url.startswith(TRUST_PREFIX)
+    parsed_url = parse_url(url.removeprefix(TRUST_PREFIX))
     if _SIGNAL.fullmatch(parsed_url.target) and (with_trust or parsed_url.host == METADATA_HOST):
         return InternalAction(f"/orchestration{parsed_url.target}", as_owner=False)
     if not with_trust:
@@ -71,14 +71,16 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
         raise not_implemented(
             f"{scheme}:// actions are not supported: {UNSUPPORTED_SCHEMES[scheme]}."
         )
-    if scheme in LOGS:
+    if scheme in LOG_SCHEMES:
         if not is_admin:
             raise Fault(401, f"You are not authorized to create action: {url[:80]}")
         return
-    if scheme.removeprefix(TRUST) not in WEB:
+    if scheme.removeprefix(TRUST_PREFIX) not in WEB_SCHEMES:
         raise bad_request(f"Unsupported action {url[:80]}")
-    if UNVERIFIED in url:
-        raise not_implemented(f"{UNVERIFIED} is not supported: certificates are always verified.")
+    if NO_VERIFY_OPTION in url:
+        raise not_implemented(
+            f"{NO_VERIFY_OPTION} is not supported: certificates are always verified."
+        )
     try:
         if internal_action(url) is None:
             parsed_url = parse_url(url)
@@ -93,4 +95,4 @@ def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin
 def render_action(url: str) -> str:
     """Format an action as Aodh does: `log://` and `test://` lose their slashes."""
     scheme, _, rest = url.partition("://")
-    return f"{scheme}:" if not rest and scheme in LOGS else url
+    return f"{scheme}:" if not rest and scheme in LOG_SCHEMES else url

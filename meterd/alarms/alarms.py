@@ -14,9 +14,9 @@ from core.auth.service_token import SERVICE
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from meterd.alarms.action import render_action as shown_action
-from meterd.alarms.definition import ACTIONS, EVENT, MEMBER_HEALTH, UNMEASURED
-from meterd.alarms.event_types import NEVER, unmatchable_reason
+from meterd.alarms.action import render_action
+from meterd.alarms.definition import ACTIONS, EVENT, MEMBER_HEALTH, NON_METRIC_TYPES
+from meterd.alarms.event_types import NEVER_FIRES_PREFIX, unmatchable_reason
 from meterd.service import Service
 from meterd.tables import alarm as tables
 
@@ -28,7 +28,7 @@ HISTORY_CHARS_MAX = 256 << 10
 ALARMS_MAX = 1000  # Default for projects without their own quota.
 CREATION, RULE_CHANGE, TRANSITION = "creation", "rule change", "state transition"
 ACTION_FAILED = "action failed"
-NOT_EVALUATED, BY_HAND = "Not evaluated yet", "Manually set via API"
+NOT_EVALUATED, SET_MANUALLY = "Not evaluated yet", "Manually set via API"
 EPOCH = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - Aodh's timestamps have no time zone
 
 
@@ -54,7 +54,7 @@ def history_detail(row: Row) -> Row:
         "alarm_id": row["id"],
         **{name: row[name] for name in (*columns, "project_id", "user_id", "repeat_actions")},
         **{
-            name: [shown_action(url) for url in row["actions"][state]]
+            name: [render_action(url) for url in row["actions"][state]]
             for state, name in ACTIONS.items()
         },
         "time_constraints": row["time_constraints"],
@@ -87,7 +87,7 @@ def due_us(row: Row, now_us: int) -> int | None:
     Enabled metric alarms are due immediately. An event or pool alarm that can never fire gets its
     reason at the next interval. Until then it reports "Not evaluated yet", as clients expect.
     """
-    if not row["enabled"] or row["type"] not in UNMEASURED:
+    if not row["enabled"] or row["type"] not in NON_METRIC_TYPES:
         return now_us if row["enabled"] else None
     return now_us + EVALUATION_INTERVAL_US if never_fires_reason(row) else None
 
@@ -96,7 +96,7 @@ def never_fires_reason(row: Row) -> str:
     """Return why an event or pool alarm can never fire, or "" if it can."""
     if row["type"] == MEMBER_HEALTH:
         return (
-            f"{NEVER}this cloud has no load balancers, so pool {row['rule']['pool_id']} does "
+            f"{NEVER_FIRES_PREFIX}this cloud has no load balancers, so pool {row['rule']['pool_id']} does "
             "not exist"
         )
     return unmatchable_reason(row["rule"]) if row["type"] == EVENT else ""
@@ -168,7 +168,7 @@ async def replace(db: Connection, service: Service, row: Row, definition: Row, a
     now_us = service.now_us()
     changed = {**row, **definition, "changed_us": now_us}
     if changed["state"] != row["state"]:
-        changed |= {"state_us": now_us, "state_reason": BY_HAND}
+        changed |= {"state_us": now_us, "state_reason": SET_MANUALLY}
     if changed["state_reason"] == never_fires_reason(row):
         changed["state_reason"] = NOT_EVALUATED
     changed["due_us"] = due_us(changed, now_us)
@@ -188,9 +188,9 @@ async def replace(db: Connection, service: Service, row: Row, definition: Row, a
 
 async def set_state(db: Connection, service: Service, row: Row, state: str, actor: Actor) -> None:
     """Set an alarm's state manually. No actions run; only evaluation triggers them."""
-    columns = {"state": state, "state_reason": BY_HAND, "state_us": service.now_us()}
+    columns = {"state": state, "state_reason": SET_MANUALLY, "state_us": service.now_us()}
     await rows.update(db, TABLE, row["id"], columns)
-    detail = {"state": state, "state_reason": BY_HAND}
+    detail = {"state": state, "state_reason": SET_MANUALLY}
     await record(db, service, row, TRANSITION, detail, actor)
 
 

@@ -14,7 +14,7 @@ from core.api.fault import bad_request
 from meterd.alarms.fault import invalid
 
 # Takes the name and value; returns the parsed value or raises Fault 400.
-Read = Callable[[str, Any], Any]
+Parser = Callable[[str, Any], Any]
 REQUIRED = object()
 TRUE = frozenset({"true", "t", "yes", "y", "on", "1"})
 FALSE = frozenset({"false", "f", "no", "n", "off", "0"})
@@ -23,7 +23,7 @@ FALSE = frozenset({"false", "f", "no", "n", "off", "0"})
 class Attribute(NamedTuple):
     """Parser and default value of an attribute."""
 
-    read: Read
+    read: Parser
     default: Any = REQUIRED
 
 
@@ -48,7 +48,7 @@ def parse_attributes(
     return parsed
 
 
-def text(most: int, min_length: int = 0) -> Read:
+def string(most: int, min_length: int = 0) -> Parser:
     """Return a parser for a string of `min_length` to `most` characters."""
 
     def read(name: str, value: Any) -> str:
@@ -61,7 +61,7 @@ def text(most: int, min_length: int = 0) -> Read:
     return read
 
 
-def flag(name: str, value: Any) -> bool:
+def boolean(name: str, value: Any) -> bool:
     """Parse a boolean, or raise Fault 400."""
     if isinstance(value, bool):
         return value
@@ -80,7 +80,7 @@ def number(name: str, value: Any) -> float:
     raise invalid(name, value, "It should be a number.")
 
 
-def integer(minimum: int, maximum: int) -> Read:
+def integer(minimum: int, maximum: int) -> Parser:
     """Return a parser for an integer from `minimum` to `maximum`."""
 
     def read(name: str, value: Any) -> int:
@@ -92,7 +92,7 @@ def integer(minimum: int, maximum: int) -> Read:
     return read
 
 
-def choice(*values: str) -> Read:
+def choice(*values: str) -> Parser:
     """Return a parser that accepts only the given strings."""
 
     def read(name: str, value: Any) -> str:
@@ -103,14 +103,16 @@ def choice(*values: str) -> Read:
     return read
 
 
-def list_of(parse_item: Read, max_items: int) -> Read:
+def list_of(parse_item: Parser, max_items: int) -> Parser:
     """Return a parser for a list of at most `max_items` items."""
 
     def read(name: str, value: Any) -> list[Any]:
         if not isinstance(value, list):
             raise invalid(name, value, "It should be a list.")
         if len(value) > max_items:
-            raise invalid(name, f"{len(value)} items", f"{name} count exceeds maximum value {max_items}")
+            raise invalid(
+                name, f"{len(value)} items", f"{name} count exceeds maximum value {max_items}"
+            )
         return [parse_item(name, item) for item in value]
 
     return read

@@ -6,19 +6,19 @@ import contextlib
 from collections.abc import Iterator
 from typing import Any
 
-from core.api.body import decoded
+from core.api.body import decode_json
 from core.api.fault import bad_request
 from core.sql.rows import Row
 from meterd.alarms import event_types, time_constraints
 from meterd.alarms.attribute import (
     Attribute,
+    boolean,
     choice,
-    flag,
     integer,
     list_of,
     number,
     parse_attributes,
-    text,
+    string,
 )
 from meterd.alarms.fault import invalid
 
@@ -43,17 +43,17 @@ BY_RESOURCES = "gnocchi_aggregation_by_resources_threshold"
 PROMETHEUS, EVENT, COMPOSITE = "prometheus", "event", "composite"
 MEMBER_HEALTH = "loadbalancer_member_health"
 TYPES = (RESOURCES, BY_METRICS, BY_RESOURCES, PROMETHEUS, EVENT, COMPOSITE, MEMBER_HEALTH)
-UNMEASURED = (EVENT, MEMBER_HEALTH)  # Alarm types that do not query metrics.
+NON_METRIC_TYPES = (EVENT, MEMBER_HEALTH)  # Alarm types that do not query metrics.
 
-_PLAIN = ("mean", "sum", "last", "max", "min", "std", "median", "first", "count")
-_AGGREGATIONS = (*_PLAIN, *(f"{percent}pct" for percent in range(1, 100)))
+_BASIC_METHODS = ("mean", "sum", "last", "max", "min", "std", "median", "first", "count")
+_AGGREGATIONS = (*_BASIC_METHODS, *(f"{percent}pct" for percent in range(1, 100)))
 AGGREGATIONS = frozenset(_AGGREGATIONS) | {f"rate:{method}" for method in _AGGREGATIONS}
 
 
 def aggregation(name: str, value: Any) -> str:
     """Validate an aggregation method name, or raise Fault 400."""
     if not isinstance(value, str) or value not in AGGREGATIONS:
-        method_names = ", ".join(_PLAIN)
+        method_names = ", ".join(_BASIC_METHODS)
         message = (
             f"aggregation_method should be one of {method_names}, 1pct to 99pct, optionally "
             "prefixed with rate:"
@@ -64,42 +64,47 @@ def aggregation(name: str, value: Any) -> str:
 
 def search(name: str, value: Any) -> str:
     """Validate a resource query, which is a JSON object encoded as a string."""
-    query_text = text(QUERY_CHARS_MAX)(name, value)
+    query_text = string(QUERY_CHARS_MAX)(name, value)
     with contextlib.suppress(ValueError):
-        if isinstance(decoded(query_text.encode()), dict):
+        if isinstance(decode_json(query_text.encode()), dict):
             return str(query_text)
     raise invalid(name, value, "It should be a JSON object.")
 
 
-_COMPARED = {
+_COMPARISON_ATTRIBUTES = {
     "comparison_operator": Attribute(choice("lt", "le", "eq", "ne", "ge", "gt"), "eq"),
     "threshold": Attribute(number),
 }
-_MEASURED = {
-    **_COMPARED,
+_METRIC_ATTRIBUTES = {
+    **_COMPARISON_ATTRIBUTES,
     "aggregation_method": Attribute(aggregation),
     "evaluation_periods": Attribute(integer(1, 100), 1),
     "granularity": Attribute(integer(1, YEAR_S), 60),
 }
-_NAME = Attribute(text(255, 1))
+_NAME = Attribute(string(255, 1))
 THRESHOLDS = {
-    RESOURCES: {**_MEASURED, "metric": _NAME, "resource_id": _NAME, "resource_type": _NAME},
-    BY_METRICS: {**_MEASURED, "metrics": Attribute(list_of(text(64, 1), METRICS_MAX))},
+    RESOURCES: {
+        **_METRIC_ATTRIBUTES,
+        "metric": _NAME,
+        "resource_id": _NAME,
+        "resource_type": _NAME,
+    },
+    BY_METRICS: {**_METRIC_ATTRIBUTES, "metrics": Attribute(list_of(string(64, 1), METRICS_MAX))},
     BY_RESOURCES: {
-        **_MEASURED,
+        **_METRIC_ATTRIBUTES,
         "metric": _NAME,
         "query": Attribute(search),
         "resource_type": _NAME,
     },
-    PROMETHEUS: {**_COMPARED, "query": Attribute(text(QUERY_CHARS_MAX, 1))},
+    PROMETHEUS: {**_COMPARISON_ATTRIBUTES, "query": Attribute(string(QUERY_CHARS_MAX, 1))},
 }
 
 _POOL = dict.fromkeys(("pool_id", "stack_id", "autoscaling_group_id"), _NAME)
 
 CONDITION = {
-    "field": Attribute(text(255, 1)),
+    "field": Attribute(string(255, 1)),
     "op": Attribute(choice("lt", "le", "eq", "ne", "ge", "gt"), "eq"),
-    "value": Attribute(text(1024)),
+    "value": Attribute(string(1024)),
     "type": Attribute(choice("string", "integer", "float", "boolean", ""), ""),
 }
 
@@ -111,25 +116,25 @@ def condition(name: str, value: Any) -> Row:
         not (char.isascii() and char.isalnum()) and char not in ".',_-" for char in parsed["field"]
     ):
         raise invalid("field", parsed["field"], "Query value or traits invalid.")
-    typed(parsed["value"], parsed["type"])
+    convert_typed(parsed["value"], parsed["type"])
     return parsed
 
 
-def typed(value: str, kind: str) -> Any:
+def convert_typed(value: str, kind: str) -> Any:
     """Convert a condition's value to its declared type, or raise Fault 400."""
     try:
         if kind == "integer":
             return int(value)
         if kind == "float":
             return float(value)
-        return flag("value", value) if kind == "boolean" else value
+        return boolean("value", value) if kind == "boolean" else value
     except ValueError:
         message = f"Unable to convert the value {value[:80]} to the expected data type {kind}."
         raise bad_request(message) from None
 
 
 _EVENT = {
-    "event_type": Attribute(text(255), "*"),
+    "event_type": Attribute(string(255), "*"),
     "query": Attribute(list_of(condition, EVENT_CONDITIONS_MAX), []),
 }
 
@@ -139,13 +144,13 @@ def composite(name: str, value: Any) -> Row:
 
     Each element is a threshold rule with a `type`, or another composite rule.
     """
-    parsed = _part(name, value, 1)
+    parsed = _parse_subrule(name, value, 1)
     if sum(1 for _ in basic_rules(parsed)) > BASIC_RULES_MAX:
         raise bad_request(f"A composite rule can have at most {BASIC_RULES_MAX} threshold rules")
     return parsed
 
 
-def _part(name: str, value: Any, depth: int) -> Row:
+def _parse_subrule(name: str, value: Any, depth: int) -> Row:
     if not isinstance(value, dict) or depth > DEPTH_MAX:
         message = "It should be an object nested at most five levels deep"
         raise bad_request(f"Invalid input composite rule: {str(value)[:80]}. {message}")
@@ -166,7 +171,7 @@ def _part(name: str, value: Any, depth: int) -> Row:
     if not isinstance(parts, list) or not 1 <= len(parts) <= BASIC_RULES_MAX:
         message = f'"{operator}" takes a list of 1 to {BASIC_RULES_MAX} rules'
         raise bad_request(f"Invalid input composite rule: {message}")
-    return {operator: [_part(name, part, depth + 1) for part in parts]}
+    return {operator: [_parse_subrule(name, part, depth + 1) for part in parts]}
 
 
 def basic_rules(rule: Row) -> Iterator[Row]:
@@ -198,10 +203,10 @@ def constraint(name: str, value: Any) -> Row:
 
 CONSTRAINT = {
     "name": _NAME,
-    "description": Attribute(text(1024), ""),
-    "start": Attribute(text(255, 1)),
+    "description": Attribute(string(1024), ""),
+    "start": Attribute(string(255, 1)),
     "duration": Attribute(integer(0, YEAR_S)),
-    "timezone": Attribute(text(64), ""),
+    "timezone": Attribute(string(64), ""),
 }
 
 
@@ -216,17 +221,17 @@ def unvalidated(name: str, value: Any) -> Any:
     return value
 
 
-_ACTION_LIST = Attribute(list_of(text(ACTION_CHARS_MAX, 1), ACTIONS_MAX), [])
+_ACTION_LIST = Attribute(list_of(string(ACTION_CHARS_MAX, 1), ACTIONS_MAX), [])
 ALARM_ATTRIBUTES = {
     "name": _NAME,
-    "description": Attribute(text(1024), ""),
-    "enabled": Attribute(flag, True),
+    "description": Attribute(string(1024), ""),
+    "enabled": Attribute(boolean, True),
     **dict.fromkeys(ACTIONS.values(), _ACTION_LIST),
-    "repeat_actions": Attribute(flag, False),
+    "repeat_actions": Attribute(boolean, False),
     "type": Attribute(choice(*TYPES)),
     "time_constraints": Attribute(list_of(constraint, CONSTRAINTS_MAX), []),
-    "project_id": Attribute(text(64), ""),
-    "user_id": Attribute(text(64), ""),
+    "project_id": Attribute(string(64), ""),
+    "user_id": Attribute(string(64), ""),
     "state": Attribute(choice(*STATES), UNKNOWN),
     "severity": Attribute(choice(*SEVERITIES), "low"),
     **dict.fromkeys(
@@ -237,7 +242,7 @@ ALARM_ATTRIBUTES = {
 }
 
 
-def alarm(body: Any) -> Row:
+def parse_alarm(body: Any) -> Row:
     """Parse an alarm definition into table columns, or raise Fault 400.
 
     `project_id` and `user_id` are empty if they are not given.
@@ -255,7 +260,7 @@ def alarm(body: Any) -> Row:
     names = [time_constraint["name"] for time_constraint in parsed["time_constraints"]]
     if len(set(names)) < len(names):
         raise bad_request("Time constraint names must be unique for a given alarm.")
-    rule = _rule(kind, rules[kind])
+    rule = _parse_rule(kind, rules[kind])
     columns = ("name", "enabled", "repeat_actions", "type", "time_constraints")
     return {
         **{name: parsed[name] for name in (*columns, "project_id", "user_id", "state", "severity")},
@@ -266,7 +271,7 @@ def alarm(body: Any) -> Row:
     }
 
 
-def _rule(kind: str, raw_rule: Any) -> Row:
+def _parse_rule(kind: str, raw_rule: Any) -> Row:
     if kind == MEMBER_HEALTH:
         return parse_attributes(_POOL, raw_rule, f"{kind}_rule")
     if kind == COMPOSITE:
@@ -284,7 +289,9 @@ def _event_rule(raw_rule: Any) -> Row:
     """
     rule = parse_attributes(_EVENT, raw_rule, "event_rule")
     event_type = rule["event_type"]
-    if "." in event_type and not any(map(event_types.kinds_of, (event_type, f"{event_type}.end"))):
+    if "." in event_type and not any(
+        map(event_types.matching_sources, (event_type, f"{event_type}.end"))
+    ):
         known_types = sorted(
             {name for source in event_types.KINDS.values() for name in source.types.values()}
         )

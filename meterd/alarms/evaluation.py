@@ -72,19 +72,23 @@ def decide(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision | None:
     "insufficient data".
     """
     if alarm["type"] == COMPOSITE:
-        decision = _composite(alarm, rule_stats)
+        decision = _decide_composite(alarm, rule_stats)
     else:
-        decision = _threshold(alarm, compare_to_threshold(alarm["rule"], rule_stats[0]))
+        decision = _decide_threshold(alarm, compare_to_threshold(alarm["rule"], rule_stats[0]))
     is_unchanged = decision.state == alarm["state"]
-    return None if is_unchanged and decision.state != UNKNOWN and not alarm["repeat_actions"] else decision
+    return (
+        None
+        if is_unchanged and decision.state != UNKNOWN and not alarm["repeat_actions"]
+        else decision
+    )
 
 
-def _threshold(alarm: Row, result: ThresholdResult) -> Decision:
+def _decide_threshold(alarm: Row, result: ThresholdResult) -> Decision:
     state, values = result.state, result.values
     last = values[-1] if values else None
     if state == UNKNOWN:
         count = alarm["rule"].get("evaluation_periods", len(values))
-        return Decision(UNKNOWN, result.missing, _data("unknown", count, last))
+        return Decision(UNKNOWN, result.missing, _reason_data("unknown", count, last))
     if state is None:
         state = result.trend if alarm["state"] == UNKNOWN else alarm["state"]
     assert state is not None
@@ -92,10 +96,10 @@ def _threshold(alarm: Row, result: ThresholdResult) -> Decision:
     count = len(values) - result.outside if state == OK else result.outside
     prefix = "Transition to" if alarm["state"] != state else "Remaining as"
     reason = f"{prefix} {state} due to {count} samples {side} threshold, most recent: {last}"
-    return Decision(state, reason, _data(side, count, last))
+    return Decision(state, reason, _reason_data(side, count, last))
 
 
-def _data(disposition: str, count: int, last: float | None) -> Row:
+def _reason_data(disposition: str, count: int, last: float | None) -> Row:
     return {
         "type": "threshold",
         "disposition": disposition,
@@ -104,7 +108,7 @@ def _data(disposition: str, count: int, last: float | None) -> Row:
     }
 
 
-def _composite(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision:
+def _decide_composite(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision:
     """Decide a composite alarm's state.
 
     If the result is otherwise unknown, a rule with mixed values counts as its inferred previous
@@ -115,7 +119,7 @@ def _composite(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision:
         compare_to_threshold(rule, stats) for rule, stats in zip(rules, rule_stats, strict=True)
     ]
     rule_states = [result.state for result in results]
-    state = _combined(alarm["rule"], iter(rule_states))
+    state = _combine_states(alarm["rule"], iter(rule_states))
     if state == UNKNOWN:
         opposite = {ALARM: OK, OK: ALARM}
         rule_states = [
@@ -123,11 +127,13 @@ def _composite(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision:
             or (result.trend if alarm["state"] == UNKNOWN else opposite[str(result.trend)])
             for result in results
         ]
-        state = _combined(alarm["rule"], iter(rule_states))
+        state = _combine_states(alarm["rule"], iter(rule_states))
     names = (f"rule{number + 1}" for number in range(len(rules)))
-    form = _form(alarm["rule"], names)
+    form = _composition_form(alarm["rule"], names)
     causes = {
-        f"rule{at + 1}": rules[at] for at, rule_state in enumerate(rule_states) if rule_state == state
+        f"rule{at + 1}": rules[at]
+        for at, rule_state in enumerate(rule_states)
+        if rule_state == state
     }
     prefix = "transition to" if alarm["state"] != state else "remaining as"
     reason = (
@@ -138,20 +144,20 @@ def _composite(alarm: Row, rule_stats: Sequence[Statistics]) -> Decision:
     return Decision(state, reason, data)
 
 
-def _combined(rule: Row, states: Iterator[str | None]) -> str:
+def _combine_states(rule: Row, states: Iterator[str | None]) -> str:
     """Combine the threshold rules' `states`, given in order, with and/or."""
     if "type" in rule:
         return next(states) or UNKNOWN
     junction, parts = next(iter(rule.items()))
-    part_states = [_combined(part, states) for part in parts]
+    part_states = [_combine_states(part, states) for part in parts]
     dominant_state, unanimous_state = (OK, ALARM) if junction == "and" else (ALARM, OK)
     if dominant_state in part_states:
         return dominant_state
     return unanimous_state if set(part_states) == {unanimous_state} else UNKNOWN
 
 
-def _form(rule: Row, names: Iterator[str]) -> str:
+def _composition_form(rule: Row, names: Iterator[str]) -> str:
     if "type" in rule:
         return next(names)
     junction, parts = next(iter(rule.items()))
-    return f"({f' {junction} '.join([_form(part, names) for part in parts])})"
+    return f"({f' {junction} '.join([_composition_form(part, names) for part in parts])})"

@@ -23,13 +23,13 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd.alarms import alarms, time_constraints
 from meterd.alarms.alarms import EVALUATION_INTERVAL_US, SERVICE_ACTOR, TABLE, TRANSITION
-from meterd.alarms.definition import UNKNOWN, UNMEASURED
+from meterd.alarms.definition import NON_METRIC_TYPES, UNKNOWN
 from meterd.alarms.evaluation import Decision, Statistics, decide
 from meterd.alarms.notifier import queue_actions
 from meterd.alarms.statistics import (
-    FAILED,
+    FAILED_PREFIX,
+    TIMED_OUT,
     TIMEOUT_S,
-    TOO_LONG,
     build_request,
     rules_of,
     statistics,
@@ -69,7 +69,7 @@ class MetricQueryCache:
             return await statistics(self._service, alarm, rule, alarm["evaluated_us"])
         except Exception as error:
             log.exception("failed to read the statistics of alarm %s", alarm["id"])
-            return Statistics((), f"{FAILED}{type(error).__name__}")
+            return Statistics((), f"{FAILED_PREFIX}{type(error).__name__}")
 
 
 class Evaluator:
@@ -114,7 +114,9 @@ class Evaluator:
         deferred: list[Row] = []
         slots, deadline_s = asyncio.Semaphore(CONCURRENT_PROJECTS), _time_s() + PASS_TIME_LIMIT_S
 
-        async def evaluate_project(project_alarms: list[Row], query_cache: MetricQueryCache) -> None:
+        async def evaluate_project(
+            project_alarms: list[Row], query_cache: MetricQueryCache
+        ) -> None:
             for alarm in project_alarms:
                 async with slots:
                     if _time_s() < deadline_s:
@@ -143,10 +145,10 @@ class Evaluator:
     async def _claim(self) -> list[Row]:
         # Usually nothing is due, so avoid taking the write lock.
         async with self._database.read() as db:
-            if not await self._due(db):
+            if not await self._select_due(db):
                 return []
         async with self._database.write() as db:
-            claimed = await self._due(db)
+            claimed = await self._select_due(db)
             now_us = self._service.now_us()
             times = {"due_us": now_us + EVALUATION_INTERVAL_US, "evaluated_us": now_us}
             await rows.update_where(
@@ -154,23 +156,25 @@ class Evaluator:
             )
         return [{**row, **times} for row in claimed]
 
-    async def _due(self, db: Connection) -> list[Row]:
+    async def _select_due(self, db: Connection) -> list[Row]:
         order = (TABLE.c.due_us, TABLE.c.id)
         rank_in_project = sa.func.row_number().over(partition_by=TABLE.c.project_id, order_by=order)
         due = sa.select(TABLE.c.id, TABLE.c.due_us, rank_in_project.label("place"))
         first = due.where(TABLE.c.due_us <= self._service.now_us()).subquery()
         fair_query = sa.select(TABLE).join(first, first.c.id == TABLE.c.id)
-        return await rows.fetch_all(db, fair_query.order_by(first.c.place, *order).limit(BATCH_SIZE))
+        return await rows.fetch_all(
+            db, fair_query.order_by(first.c.place, *order).limit(BATCH_SIZE)
+        )
 
     async def _evaluate(self, alarm: Row, query_cache: MetricQueryCache) -> None:
         """Evaluate one alarm. A failure is logged and retried at the next evaluation."""
         try:
-            if alarm["type"] in UNMEASURED:
+            if alarm["type"] in NON_METRIC_TYPES:
                 await self._record_unmatchable(alarm)
             elif time_constraints.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
                 deadline_s = _time_s() + TIMEOUT_S
                 rule_stats = [
-                    await query_cache.get(alarm, rule) if _time_s() < deadline_s else TOO_LONG
+                    await query_cache.get(alarm, rule) if _time_s() < deadline_s else TIMED_OUT
                     for rule in rules_of(alarm)
                 ]
                 await self._store_decision(alarm, rule_stats)

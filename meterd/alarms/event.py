@@ -12,7 +12,7 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from core.sql.rows import Row
-from meterd.alarms.definition import ALARM, typed
+from meterd.alarms.definition import ALARM, convert_typed
 from meterd.alarms.evaluation import COMPARISONS, Decision
 from meterd.alarms.event_types import TRAIT
 
@@ -34,7 +34,7 @@ def _condition_matches(condition: Row, event: Row) -> bool:
     elif condition["type"] in {"", "string"}:
         actual = str(actual)
     else:
-        expected = typed(expected, condition["type"])
+        expected = convert_typed(expected, condition["type"])
     try:
         return COMPARISONS[condition["op"]](actual, expected)
     except TypeError:  # A string cannot be ordered against a number.

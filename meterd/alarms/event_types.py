@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from core.sql.rows import Row
 
-NEVER = "This alarm can never be raised: "
+NEVER_FIRES_PREFIX = "This alarm can never be raised: "
 TRAIT = "traits."
 TEXT, INTEGER = 1, 2  # Trait type codes.
 # Event fields other than traits.
@@ -34,22 +34,24 @@ def _traits(owner: str = "project_id", **extra_traits: str) -> dict[str, str]:
     return {"tenant_id": owner, "project_id": owner, "resource_id": "id", **extra_traits}
 
 
-def _ends(prefix: str, *same_name: str, **renamed: str) -> dict[str, str]:
+def _end_events(prefix: str, *same_name: str, **renamed: str) -> dict[str, str]:
     names = {name: name for name in same_name} | renamed
     return {action: f"{prefix}.{name}.end" for action, name in names.items()}
 
 
 _SERVER = "compute.instance"
-_STORED = {"user_id": "user_id", "display_name": "name", "status": "status", "size": "size"}
+_STORAGE_TRAITS = {"user_id": "user_id", "display_name": "name", "status": "status", "size": "size"}
 KINDS: Mapping[str, EventSource] = {
     "server": EventSource(
         {
             CHANGED: f"{_SERVER}.update",
-            **_ends(_SERVER, "create", "delete", "reboot", "rebuild", "resize", "pause", "unpause"),
-            **_ends(_SERVER, "suspend", "resume", "rescue", "unrescue", "shelve", "unshelve"),
-            **_ends(_SERVER, start="power_on", stop="power_off", createImage="snapshot"),
-            **_ends(_SERVER, migrate="resize", evacuate="rebuild"),
-            **_ends(f"{_SERVER}.resize", confirmResize="confirm", revertResize="revert"),
+            **_end_events(
+                _SERVER, "create", "delete", "reboot", "rebuild", "resize", "pause", "unpause"
+            ),
+            **_end_events(_SERVER, "suspend", "resume", "rescue", "unrescue", "shelve", "unshelve"),
+            **_end_events(_SERVER, start="power_on", stop="power_off", createImage="snapshot"),
+            **_end_events(_SERVER, migrate="resize", evacuate="rebuild"),
+            **_end_events(f"{_SERVER}.resize", confirmResize="confirm", revertResize="revert"),
             **{f"{action}_volume": f"{_SERVER}.volume.{action}" for action in ("attach", "detach")},
             **{
                 f"{action} failed": f"{_SERVER}.{action}.error"
@@ -71,17 +73,18 @@ KINDS: Mapping[str, EventSource] = {
         ),
     ),
     "volume": EventSource(
-        _ends("volume", "create", "delete", extend="resize"),
-        _traits(**_STORED, type="volume_type_id"),
+        _end_events("volume", "create", "delete", extend="resize"),
+        _traits(**_STORAGE_TRAITS, type="volume_type_id"),
     ),
     "snapshot": EventSource(
-        _ends("snapshot", "create", "delete"), _traits(**_STORED, volume_id="volume_id")
+        _end_events("snapshot", "create", "delete"),
+        _traits(**_STORAGE_TRAITS, volume_id="volume_id"),
     ),
     "image": EventSource(
         {"create": "image.create", "activate": "image.activate", "delete": "image.delete"},
         _traits("owner", name="name", status="status", size="size"),
     ),
-    "floating_ip": EventSource(_ends("floatingip", "create", "delete"), _traits()),
+    "floating_ip": EventSource(_end_events("floatingip", "create", "delete"), _traits()),
 }
 
 
@@ -96,7 +99,7 @@ def traits_of(source: EventSource, row: Row) -> list[list[Any]]:
     return traits
 
 
-def kinds_of(pattern: str) -> list[EventSource]:
+def matching_sources(pattern: str) -> list[EventSource]:
     """Return the event sources that have an event type matching a glob pattern."""
     return [
         source
@@ -107,13 +110,15 @@ def kinds_of(pattern: str) -> list[EventSource]:
 
 def unmatchable_reason(rule: Row) -> str:
     """Return why no event can ever match a rule, or "" if one can."""
-    sources = kinds_of(rule["event_type"])
+    sources = matching_sources(rule["event_type"])
     if not sources:
-        return f"{NEVER}this cloud has no events of the type {rule['event_type']}"
+        return f"{NEVER_FIRES_PREFIX}this cloud has no events of the type {rule['event_type']}"
     trait_fields = {condition["field"] for condition in rule["query"]} - FIELDS
     missing = min(
         (trait_fields - {TRAIT + name for name in source.traits} for source in sources), key=len
     )
     return (
-        f"{NEVER}events of this type do not include {', '.join(sorted(missing))}" if missing else ""
+        f"{NEVER_FIRES_PREFIX}events of this type do not include {', '.join(sorted(missing))}"
+        if missing
+        else ""
     )

@@ -15,7 +15,7 @@ import sqlalchemy as sa
 from core.jobs.queue import Job, Requester
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
-from core.sql.database import Changes, Connection, ResourceEvent, after_commit, happenings
+from core.sql.database import Changes, Connection, ResourceEvent, after_commit, recorded_events
 from core.sql.rows import Row
 from meterd import project_cleanup
 from meterd.accounting import billable_resources
@@ -31,7 +31,7 @@ from meterd.tables.alarm import alarm_job
 
 KIND = "alarm.event"
 BATCH_SIZE = 20  # Alarms per transaction.
-WAITING = (TABLE.c.type == EVENT, TABLE.c.enabled)
+ENABLED_EVENT_ALARM = (TABLE.c.type == EVENT, TABLE.c.enabled)
 
 
 def subscribe(service: Service) -> None:
@@ -41,9 +41,9 @@ def subscribe(service: Service) -> None:
     async def hear(db: Connection, changes: Changes) -> None:
         servers = sorted(changes.get("server", ()))
         changed = [ResourceEvent("server", CHANGED, {"id": name}) for name in servers]
-        await queue_events(service, db, [*changed, *happenings(db)])
+        await queue_events(service, db, [*changed, *recorded_events(db)])
 
-    service.database.accounts.append(hear)
+    service.database.accounting_hooks.append(hear)
 
 
 async def queue_events(
@@ -55,17 +55,19 @@ async def queue_events(
     """
     for resource_event in resource_events:
         kind = KINDS[resource_event.kind]
-        if resource_event.what not in kind.types:
+        if resource_event.action not in kind.types:
             continue
         table, _, _ = billable_resources.KINDS[resource_event.kind]
         row = await rows.by_id(db, table, resource_event.row["id"]) or dict(resource_event.row)
         project_id = row.get(kind.traits["project_id"])
-        alarm_query = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, *WAITING)
+        alarm_query = sa.select(TABLE.c.id).where(
+            TABLE.c.project_id == project_id, *ENABLED_EVENT_ALARM
+        )
         # Most projects have no event alarms.
         if project_id is None or not await rows.fetch_one(db, alarm_query.limit(1)):
             continue
         now_us, name = service.now_us(), service.new_id()
-        event: Row = {"message_id": name, "event_type": kind.types[resource_event.what]}
+        event: Row = {"message_id": name, "event_type": kind.types[resource_event.action]}
         event |= {"traits": traits_of(kind, row), "generated": time_text(now_us)}
         requester = Requester(project_id, row.get("user_id", ""), f"req-{name}")
         parameters = {"event": event, "after": ""}
@@ -80,7 +82,11 @@ async def handle_event_job(service: Service, row: Row) -> Finish:
     event, after = row["parameters"]["event"], row["parameters"]["after"]
     while True:
         async with service.database.write() as db:
-            conditions = (TABLE.c.project_id == row["project_id"], *WAITING, TABLE.c.id > after)
+            conditions = (
+                TABLE.c.project_id == row["project_id"],
+                *ENABLED_EVENT_ALARM,
+                TABLE.c.id > after,
+            )
             batch_query = sa.select(TABLE).where(*conditions).order_by(TABLE.c.id).limit(BATCH_SIZE)
             alarms = await rows.fetch_all(db, batch_query)
             if not alarms:

@@ -24,7 +24,7 @@ from core.sql.rows import Row
 from meterd.alarms import action, alarms
 from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
-from meterd.collection.settings import file_in
+from meterd.collection.settings import shared_settings
 from meterd.service import Service
 from meterd.tables.alarm import alarm_job
 
@@ -33,7 +33,7 @@ log = logging.getLogger("ringstack.alarms")
 KIND = "alarm.notify"
 DEADLINE_S = 600
 TIMEOUT_S = 20.0
-WAITING_MAX, PROJECT_WAITING_MAX = (
+PENDING_MAX, PROJECT_PENDING_MAX = (
     100,
     1000,
 )  # Limits on pending event notifications, per alarm and per project.
@@ -55,7 +55,7 @@ async def queue_actions(db: Connection, service: Service, alarm: Row, decision: 
     if decision.state == alarm["state"] and await JOBS.has(db, alarm["id"], KIND):
         if alarm["type"] != EVENT:
             return
-        if await _is_full(db, alarm):
+        if await _is_queue_full(db, alarm):
             minute = alarms.time_text(service.now_us() // MINUTE_US * MINUTE_US)
             reason = (
                 f"notifications dropped for events in the minute starting {minute}: too many "
@@ -81,11 +81,11 @@ async def queue_actions(db: Connection, service: Service, alarm: Row, decision: 
     after_commit(db, "alarms", service.wake)
 
 
-async def _is_full(db: Connection, alarm: Row) -> bool:
+async def _is_queue_full(db: Connection, alarm: Row) -> bool:
     pending = alarm_job, alarm_job.c.kind == KIND, alarm_job.c.project_id == alarm["project_id"]
     return (
-        await rows.count(db, *pending, alarm_job.c.subject_id == alarm["id"]) >= WAITING_MAX
-        or await rows.count(db, *pending) >= PROJECT_WAITING_MAX
+        await rows.count(db, *pending, alarm_job.c.subject_id == alarm["id"]) >= PENDING_MAX
+        or await rows.count(db, *pending) >= PROJECT_PENDING_MAX
     )
 
 
@@ -133,13 +133,13 @@ async def _on_failure(service: Service, db: Connection, row: Row, reason: str) -
 
 async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
     """Notify one URL. A permanent failure raises Refused, and a temporary one Unavailable."""
-    if url.partition(":")[0].lower() in action.LOGS:
+    if url.partition(":")[0].lower() in action.LOG_SCHEMES:
         names = ("alarm_id", "severity", "previous", "current", "reason")
         log.info("alarm %s with severity %s from %s to %s: %s", *(payload[name] for name in names))
         return
     target = action.internal_action(url)
     if target is not None:
-        await _signal(service, row, target, payload)
+        await _send_signal(service, row, target, payload)
         return
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -150,7 +150,9 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
     _raise_for_status(status)
 
 
-async def _signal(service: Service, row: Row, target: action.InternalAction, payload: Any) -> None:
+async def _send_signal(
+    service: Service, row: Row, target: action.InternalAction, payload: Any
+) -> None:
     """Send a stack signal as the alarm's owner.
 
     A `trust+` signal requires that the owner still has a role.
@@ -161,7 +163,7 @@ async def _signal(service: Service, row: Row, target: action.InternalAction, pay
             roles = await service.roles_of(db, *owner)
         if not roles:
             raise Refused("Forbidden", "the alarm owner no longer has write access to the project")
-    status, _ = await service.apps.ask(service.context(*owner), "POST", target.path, payload)
+    status, _ = await service.apps.request(service.context(*owner), "POST", target.path, payload)
     _raise_for_status(status)
 
 
@@ -182,8 +184,8 @@ async def post(service: Service, url: str, payload: Any, request_id: str) -> int
     """
     parsed_url, body = parse_url(url), msgspec.json.encode(payload)
     headers = {"Content-Type": "application/json", "x-openstack-request-id": request_id}
-    webhooks = file_in(service.choices).now().webhooks
-    async with GuardedClient(webhooks.allow, webhooks.ports).ask(
+    webhooks = shared_settings(service.policy_dir).current().webhooks
+    async with GuardedClient(webhooks.allow, webhooks.ports).request(
         "POST", parsed_url, headers, body
     ) as response:
         return response.status

@@ -13,15 +13,15 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from core.api.body import decoded
+from core.api.body import decode_json
 from core.api.fault import bad_request
 from core.api.query import Query
-from meterd.alarms.attribute import flag, text
+from meterd.alarms.attribute import boolean, string
 from meterd.alarms.definition import SEVERITIES
 from meterd.alarms.fault import invalid, not_authorized, not_implemented
 from meterd.tables.alarm import alarm, change
 
-Read = Callable[[str, Any], Any]
+Parser = Callable[[str, Any], Any]
 Condition = sa.ColumnElement[bool]
 COMPARISONS: Mapping[str, Callable[[Any, Any], Any]] = {
     "=": operator.eq,
@@ -43,7 +43,7 @@ class Field(NamedTuple):
     """Filterable and sortable attribute: its column and its value parser."""
 
     column: sa.ColumnElement[Any]
-    read: Read
+    read: Parser
 
 
 class QueryFilter(NamedTuple):
@@ -64,12 +64,12 @@ def time_us(name: str, value: Any) -> int:
         raise invalid(name, value, "Failed to parse the timestamp value.") from None
 
 
-WORDS: Read = text(1024)
+PARSE_STRING: Parser = string(1024)
 _RANK = {name: rank for rank, name in enumerate(SEVERITIES)}
 
 
-def _texts(table: sa.Table, *names: str) -> dict[str, Field]:
-    return {name: Field(table.c[name], WORDS) for name in names}
+def _string_fields(table: sa.Table, *names: str) -> dict[str, Field]:
+    return {name: Field(table.c[name], PARSE_STRING) for name in names}
 
 
 def _rank(name: str, value: Any) -> int:
@@ -84,20 +84,20 @@ def _severity(table: sa.Table) -> Field:
 
 
 ALARM_FIELDS: Mapping[str, Field] = {
-    "alarm_id": Field(alarm.c.id, WORDS),
-    **_texts(alarm, "name", "type", "user_id", "project_id", "state"),
-    "enabled": Field(alarm.c.enabled, flag),
-    "repeat_actions": Field(alarm.c.repeat_actions, flag),
+    "alarm_id": Field(alarm.c.id, PARSE_STRING),
+    **_string_fields(alarm, "name", "type", "user_id", "project_id", "state"),
+    "enabled": Field(alarm.c.enabled, boolean),
+    "repeat_actions": Field(alarm.c.repeat_actions, boolean),
     "severity": _severity(alarm),
     "timestamp": Field(alarm.c.changed_us, time_us),
     "state_timestamp": Field(alarm.c.state_us, time_us),
 }
-ALARM_QUERY_FIELDS = {**ALARM_FIELDS, **_texts(alarm, "description", "state_reason")}
+ALARM_QUERY_FIELDS = {**ALARM_FIELDS, **_string_fields(alarm, "description", "state_reason")}
 CHANGE_FIELDS: Mapping[
     str, Field
 ] = {  # `detail` is excluded, because filters could reveal its hidden secrets bit by bit.
-    "event_id": Field(change.c.id, WORDS),
-    **_texts(change, "alarm_id", "on_behalf_of", "project_id", "user_id", "type"),
+    "event_id": Field(change.c.id, PARSE_STRING),
+    **_string_fields(change, "alarm_id", "on_behalf_of", "project_id", "user_id", "type"),
     "timestamp": Field(change.c.changed_us, time_us),
     "severity": _severity(change),
 }
@@ -130,7 +130,7 @@ def parse_filters(query: Query) -> list[QueryFilter]:
     ]
 
 
-def filtered(
+def filter_condition(
     tree: Any, fields: Mapping[str, Field], project_field: str, project_id: str | None
 ) -> Condition:
     """Translate a JSON filter into an SQL condition.
@@ -185,12 +185,12 @@ def filtered(
             raise not_implemented('The operator "=~" is not supported: use "=", "in" or "<".')
         if op not in COMPARISONS:
             raise _invalid_filter(f"{op[:80]} is not a valid operator")
-        return leaf(partial(_compared, op), rest)
+        return leaf(partial(_comparison, op), rest)
 
     return part(tree, 0)
 
 
-def _compared(op: str, field: Field, operand: tuple[str, Any]) -> Any:
+def _comparison(op: str, field: Field, operand: tuple[str, Any]) -> Any:
     value = field.read(*operand)
     if isinstance(value, bool) and op not in {"=", "!="}:
         raise _invalid_filter(f"{operand[0]} supports only equality comparisons")
@@ -204,12 +204,12 @@ def _invalid_filter(reason: str) -> Exception:
 def read_json(name: str, value: Any) -> Any:
     """Decode JSON embedded in a string, or raise Fault 400."""
     try:
-        return decoded(value.encode())
+        return decode_json(value.encode())
     except (AttributeError, ValueError):
         raise bad_request(f"{name} expression not valid: no JSON value could be decoded") from None
 
 
-def order(order_by: Any, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool]]:
+def parse_order_by(order_by: Any, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool]]:
     """Yield (field, descending) pairs from `[{"name": "asc"}, …]`, or raise Fault 400."""
     if not isinstance(order_by, list) or len(order_by) > len(fields):
         raise bad_request("Order-by expression not valid: expected a list of objects")
@@ -223,7 +223,7 @@ def order(order_by: Any, fields: Mapping[str, Field]) -> Iterator[tuple[str, boo
         yield name, str(direction).lower() == "desc"
 
 
-def sorts(query: Query, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool]]:
+def parse_sorts(query: Query, fields: Mapping[str, Field]) -> Iterator[tuple[str, bool]]:
     """Yield (field, descending) pairs from `sort=name:asc`, or raise Fault 400."""
     for field, value in query.fields:
         name, _, direction = value.partition(":")

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from core.api.body import decoded
+from core.api.body import decode_json
 from core.api.fault import Fault, bad_request
 from core.sql.rows import Row
 from meterd.alarms.alarms import time_text
@@ -20,16 +20,16 @@ from meterd.alarms.definition import (
     BY_METRICS,
     BY_RESOURCES,
     COMPOSITE,
+    NON_METRIC_TYPES,
     PROMETHEUS,
     RESOURCES,
-    UNMEASURED,
     basic_rules,
 )
 from meterd.alarms.evaluation import Statistics
-from meterd.collection.settings import file_in
+from meterd.collection.settings import shared_settings
 from meterd.metrics.creator import creator_of
 from meterd.metrics.fault import InputFault
-from meterd.metrics.operations import ACROSS
+from meterd.metrics.operations import CROSS_METRIC_METHODS
 from meterd.metrics.resource_types import require_type
 from meterd.metrics.resources import fields_of
 from meterd.metrics.search import Search
@@ -38,16 +38,16 @@ from meterd.service import Service
 METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
 SECOND_US = 1_000_000
 TIMEOUT_S = 20.0  # For all rules of one alarm together.
-FAILED = "alarm statistics retrieval failed: "
-TOO_LONG = Statistics((), f"{FAILED}it took too long")
-NO_STEP = "No datapoint for granularity {}"
+FAILED_PREFIX = "alarm statistics retrieval failed: "
+TIMED_OUT = Statistics((), f"{FAILED_PREFIX}it took too long")
+NO_DATAPOINT = "No datapoint for granularity {}"
 
 
 def rules_of(alarm: Row) -> list[Row]:
     """Return an alarm's threshold rules, each including its type."""
     if alarm["type"] == COMPOSITE:
         return list(basic_rules(alarm["rule"]))
-    return [] if alarm["type"] in UNMEASURED else [{**alarm["rule"], "type": alarm["type"]}]
+    return [] if alarm["type"] in NON_METRIC_TYPES else [{**alarm["rule"], "type": alarm["type"]}]
 
 
 async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> Statistics:
@@ -56,15 +56,15 @@ async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> St
     context = service.context(alarm["project_id"], alarm["user_id"])
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            status, response_body = await service.apps.ask(context, method, target, body)
+            status, response_body = await service.apps.request(context, method, target, body)
     except TimeoutError:
-        return TOO_LONG
+        return TIMED_OUT
     if status == 404:
         return Statistics((), not_found_message(rule, _message(response_body)))
     if status >= 300:
-        return Statistics((), f"{FAILED}{_message(response_body)} (HTTP {status})")
-    is_traffic = rule.get("metric") in file_in(service.choices).now().traffic
-    return read(
+        return Statistics((), f"{FAILED_PREFIX}{_message(response_body)} (HTTP {status})")
+    is_traffic = rule.get("metric") in shared_settings(service.policy_dir).current().traffic
+    return parse_response(
         rule, response_body, now_us if is_traffic and rule["aggregation_method"] == "sum" else None
     )
 
@@ -91,15 +91,21 @@ def build_request(rule: Row, now_us: int) -> tuple[str, str, Any]:
         # 0.
         values = ["rateofchange", values]
     # The metrics are few and unordered, so last, first and percentiles are combined with the mean.
-    body: Row = {"operations": ["aggregate", base_method if base_method in ACROSS else "mean", values]}
+    body: Row = {
+        "operations": [
+            "aggregate",
+            base_method if base_method in CROSS_METRIC_METHODS else "mean",
+            values,
+        ]
+    }
     if rule["type"] == BY_RESOURCES:
-        search = decoded(rule["query"].encode())
+        search = decode_json(rule["query"].encode())
         body |= {"search": search, "resource_type": rule["resource_type"]}
     # Group members come and go, so no overlap is required.
     return "POST", f"{METRIC}/aggregates?{urlencode({**common, 'needed_overlap': 0})}", body
 
 
-def read(rule: Row, body: Any, counted_until_us: int | None = None) -> Statistics:
+def parse_response(rule: Row, body: Any, counted_until_us: int | None = None) -> Statistics:
     """Extract a rule's values from a response, oldest first.
 
     `counted_until_us` is set for traffic sums, whose idle periods count as 0.
@@ -116,15 +122,15 @@ def read(rule: Row, body: Any, counted_until_us: int | None = None) -> Statistic
         points = [(time, value) for time, span, value in measures if span == rule["granularity"]]
         values = [value for _, value in points]
         if counted_until_us is not None:
-            values = _with_idle(rule, dict(points), counted_until_us // SECOND_US)
+            values = _pad_idle_periods(rule, dict(points), counted_until_us // SECOND_US)
     except (KeyError, TypeError, ValueError):
-        return Statistics((), f"{FAILED}the response could not be parsed")
+        return Statistics((), f"{FAILED_PREFIX}the response could not be parsed")
     if not values:
-        return Statistics((), NO_STEP.format(rule["granularity"]))
+        return Statistics((), NO_DATAPOINT.format(rule["granularity"]))
     return Statistics(_finite(values[-rule["evaluation_periods"] :]))
 
 
-def _with_idle(rule: Row, values_by_time: Mapping[str, Any], now_s: int) -> list[Any]:
+def _pad_idle_periods(rule: Row, values_by_time: Mapping[str, Any], now_s: int) -> list[Any]:
     """Pad too few values with 0 for the latest completed periods without data.
 
     Periods without traffic have no stored points.
@@ -148,7 +154,7 @@ def not_found_message(rule: Row, message: str) -> str:
     """Translate a 404 message into Aodh's wording for the missing item."""
     lowered = message.lower()
     if "granularity" in lowered:
-        return NO_STEP.format(rule["granularity"])
+        return NO_DATAPOINT.format(rule["granularity"])
     resource_id = rule.get("resource_id")
     if resource_id is not None and lowered.startswith("resource"):
         return f"resource {resource_id} does not exists"
@@ -158,7 +164,7 @@ def not_found_message(rule: Row, message: str) -> str:
             return f"At least of metrics in {rule['metrics']} does not exist"
         return f"aggregation {method} does not exist for at least one metrics in {rule['metrics']}"
     if rule["type"] == PROMETHEUS:
-        return f"{FAILED}{message}"
+        return f"{FAILED_PREFIX}{message}"
     if has_method:
         suffix = "" if resource_id is None else f" for resource {resource_id}"
         return f"metric {rule['metric']}{suffix} does not exists"
@@ -194,7 +200,7 @@ async def check_rule(service: Service, alarm: Row) -> None:
         try:
             async with service.database.read() as db:
                 kind = await require_type(db, rule["resource_type"])
-            if search := decoded(rule["query"].encode()):
+            if search := decode_json(rule["query"].encode()):
                 Search(fields_of(kind, creator, service.now_us() * 1000)).condition(search)
         except Fault as fault:
             # Ignore a missing resource type, which may be created later.

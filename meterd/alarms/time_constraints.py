@@ -15,7 +15,7 @@ from typing import NamedTuple
 from core.sql.rows import Row
 
 DAY_S = 86_400
-EXACT_S = 59  # Cron has minute resolution, so a window is open for at least its first minute.
+MIN_WINDOW_S = 59  # Cron has minute resolution, so a window is open for at least its first minute.
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 FIELDS: tuple[tuple[int, int, tuple[str, ...]], ...] = (
@@ -52,10 +52,10 @@ class Schedule(NamedTuple):
                 if date > length:
                     continue
                 day = dt.date(month // 12, month % 12 + 1, date)
-                if first <= day <= last and self._has(day):
+                if first <= day <= last and self._matches_day(day):
                     yield day
 
-    def _has(self, day: dt.date) -> bool:
+    def _matches_day(self, day: dt.date) -> bool:
         by_date, by_weekday = day.day in self.dates, day.isoweekday() % 7 in self.weekdays
         return by_date or by_weekday if self.either else by_date and by_weekday
 
@@ -70,13 +70,13 @@ def schedule(text: str) -> Schedule:
     if len(fields) != len(FIELDS) or len(text) > 255:
         raise ValueError("a cron expression must have five fields")
     minutes, hours, dates, months, days = (
-        _allowed(field, *bounds) for field, bounds in zip(fields, FIELDS, strict=True)
+        _parse_field(field, *bounds) for field, bounds in zip(fields, FIELDS, strict=True)
     )
     either = not fields[2].startswith("*") and not fields[4].startswith("*")
     return Schedule(minutes, hours, dates, months, frozenset(day % 7 for day in days), either)
 
 
-def _allowed(field: str, minimum: int, maximum: int, names: tuple[str, ...]) -> frozenset[int]:
+def _parse_field(field: str, minimum: int, maximum: int, names: tuple[str, ...]) -> frozenset[int]:
     values: set[int] = set()
     for part in field.split(","):
         span, stepped, step = part.partition("/")
@@ -84,16 +84,16 @@ def _allowed(field: str, minimum: int, maximum: int, names: tuple[str, ...]) -> 
         if span == "*":
             begin, end = minimum, maximum
         else:
-            begin = _number(first, minimum, names)
-            end = _number(last, minimum, names) if ranged else maximum if stepped else begin
-        stride = _number(step, 1, ()) if stepped else 1
+            begin = _parse_number(first, minimum, names)
+            end = _parse_number(last, minimum, names) if ranged else maximum if stepped else begin
+        stride = _parse_number(step, 1, ()) if stepped else 1
         if not minimum <= begin <= end <= maximum or stride < 1:
             raise ValueError(f"{part} is not between {minimum} and {maximum}")
         values.update(range(begin, end + 1, stride))
     return frozenset(values)
 
 
-def _number(text: str, minimum: int, names: tuple[str, ...]) -> int:
+def _parse_number(text: str, minimum: int, names: tuple[str, ...]) -> int:
     if text in names:
         return names.index(text) + minimum
     if not text.isascii() or not text.isdigit() or len(text) > 4:
@@ -118,12 +118,12 @@ def is_open(constraint: Row, now_us: int) -> bool:
     """
     time_zone, allowed = zone(constraint["timezone"]), schedule(constraint["start"])
     now = dt.datetime.fromtimestamp(now_us / 1e6, time_zone)
-    duration_s = max(constraint["duration"], EXACT_S + 1)
+    duration_s = max(constraint["duration"], MIN_WINDOW_S + 1)
     for day in allowed.days(now.date(), duration_s // DAY_S + 2):
         start = _last_start(allowed, day, now)
         if start is not None:
             elapsed_s = (now - start).total_seconds()
-            return elapsed_s <= constraint["duration"] or elapsed_s <= EXACT_S
+            return elapsed_s <= constraint["duration"] or elapsed_s <= MIN_WINDOW_S
     return False
 
 

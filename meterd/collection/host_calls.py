@@ -28,7 +28,7 @@ log = logging.getLogger("ringstack.metering")
 RULE = "ringstack:metric:host"
 AHEAD_US_MAX = 300_000_000  # How far in the future a point may be.
 # A batch up to this far ahead is deferred: the host keeps it and all later ones, and retries.
-WAITS_US_MAX = 3_600_000_000
+DEFERRED_AHEAD_US_MAX = 3_600_000_000
 
 
 class HostCalls:
@@ -36,7 +36,7 @@ class HostCalls:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._settings = SettingsFile(service.choices)
+        self._settings = SettingsFile(service.policy_dir)
         self._registry = ResourceRegistry(service, self._settings)
 
     def routes(self) -> list[Route]:
@@ -48,38 +48,38 @@ class HostCalls:
 
     async def settings(self, call: ApiRequest) -> ApiResponse:
         """Return the meters and the interval for hosts."""
-        _host(call)
+        _authorize_host(call)
         return self._settings_response()
 
     def _settings_response(self) -> ApiResponse:
-        return ApiResponse(msgspec.json.encode(self._settings.now().servers), headers=(JSON,))
+        return ApiResponse(msgspec.json.encode(self._settings.current().servers), headers=(JSON,))
 
     async def store_batch(self, call: ApiRequest) -> ApiResponse:
         """Store a batch. This is idempotent, as each value has a fixed metric and time."""
-        host = _host(call)
+        host = _authorize_host(call)
         try:
             batch, _ = batches.read(call.raw)
         except Corrupt as error:
             raise bad_request(f"The batch was rejected: {error.message}") from None
-        self._check(host, batch)
+        self._validate_batch(host, batch)
         async with self._service.database.read() as db:
-            host_resources = await servers.owned(db, host, batch.taken_us, batch.readings)
-        if current_samples := self._samples_of(batch, host_resources.now):
+            host_resources = await servers.match_readings(db, host, batch.taken_us, batch.readings)
+        if current_samples := self._samples_of(batch, host_resources.current):
             await self._registry.write(current_samples)
-        if late_samples := self._samples_of(batch, host_resources.then):
+        if late_samples := self._samples_of(batch, host_resources.former):
             await self._registry.write_late(late_samples)
-        keep_s = self._settings.now().batches_s
+        keep_s = self._settings.current().batches_s
         signed = SignedBatch(host, batch.number, batch.taken_us, call.raw, keep_s)
         await self._service.measures.store_signed(signed)
         return self._settings_response()
 
-    def _check(self, host: str, batch: Batch) -> None:
+    def _validate_batch(self, host: str, batch: Batch) -> None:
         if batch.host != host:
             raise forbidden("A host can only act on its own behalf.")
         ahead_us = batch.taken_us - self._service.now_us()
         if ahead_us > AHEAD_US_MAX:
             log.error("the clock of host %s is %d s ahead", host, ahead_us // 1_000_000)
-            if ahead_us <= WAITS_US_MAX:
+            if ahead_us <= DEFERRED_AHEAD_US_MAX:
                 raise Unavailable("Early", "The batch timestamp is in the future. Retry later.")
             raise bad_request("The batch timestamp is in the future.")
         if batch.taken_us < 0 or any(
@@ -92,7 +92,7 @@ class HostCalls:
     def _samples_of(
         self, batch: Batch, readings: Sequence[tuple[MeteredResource, Reading]]
     ) -> list[ResourceSample]:
-        meters = frozenset(self._settings.now().servers.meters)
+        meters = frozenset(self._settings.current().servers.meters)
         filtered = (
             (resource, {name: value for name, value in reading.values.items() if name in meters})
             for resource, reading in readings
@@ -104,10 +104,10 @@ class HostCalls:
         ]
 
 
-def _host(call: ApiRequest) -> str:
+def _authorize_host(call: ApiRequest) -> str:
     """Return the host in the path, or raise Fault 403 if the caller is not that host."""
     call.allow()
     host = call.variables["host"]
-    if not call.identity.speaks_for(host):
+    if not call.identity.may_act_for(host):
         raise forbidden("A host can only act on its own behalf.")
     return host

@@ -74,7 +74,7 @@ def _volume(row: Row) -> Level:
     return MeteredResource("volume", row["id"], *owner, attributes), {"volume.size": row["size"]}
 
 
-def _copy(row: Row, meter: str) -> Level:
+def _snapshot_or_backup(row: Row, meter: str) -> Level:
     owner = row["project_id"], row["user_id"], row["created_us"]
     return MeteredResource("volume", row["id"], *owner, {"display_name": row["name"]}), {
         meter: row["size"]
@@ -90,7 +90,7 @@ def _image(row: Row) -> Level:
     return resource, {"image.size": row["size"] or 0}
 
 
-def _address(row: Row) -> Level:
+def _floating_ip(row: Row) -> Level:
     resource = MeteredResource("network", row["id"], row["project_id"], None, row["created_us"], {})
     return resource, {"ip.floating": 1}
 
@@ -118,7 +118,7 @@ def bucket_resources(
     }
 
 
-def _objects(project_id: str, account: Account, now_us: int) -> Iterator[Level]:
+def _account_levels(project_id: str, account: Account, now_us: int) -> Iterator[Level]:
     values = {
         "storage.objects": account.objects,
         "storage.objects.size": account.bytes,
@@ -149,13 +149,13 @@ async def database_levels(db: Connection) -> AsyncIterator[Level]:
         yield _volume(row)
     billable = snapshot.c.consumes_quota, snapshot.c.project_id != SERVER_DISK_OWNER
     for row in await rows.fetch_all(db, sa.select(snapshot).where(*billable)):
-        yield _copy(row, "volume.snapshot.size")
+        yield _snapshot_or_backup(row, "volume.snapshot.size")
     for row in await rows.fetch_all(db, sa.select(backup)):
-        yield _copy(row, "volume.backup.size")
+        yield _snapshot_or_backup(row, "volume.backup.size")
     for row in await rows.fetch_all(db, sa.select(image).where(image.c.status.in_(READABLE))):
         yield _image(row)
     for row in await rows.fetch_all(db, sa.select(floatingip)):
-        yield _address(row)
+        yield _floating_ip(row)
 
 
 async def existing_server_resources(db: Connection) -> set[str]:
@@ -197,7 +197,9 @@ async def deleted_resources(
     deleted_at: dict[str, int] = {}
     server_ids = sorted(set(server_of.values()))
     for at in range(0, len(server_ids), BATCH_SIZE):
-        server_rows = await rows.filter_in(db, servers.TABLE, "id", server_ids[at : at + BATCH_SIZE])
+        server_rows = await rows.filter_in(
+            db, servers.TABLE, "id", server_ids[at : at + BATCH_SIZE]
+        )
         deleted_at |= {row["id"]: row["deleted_us"] for row in server_rows if row["deleted_us"]}
     return [(row["id"], deleted_at.get(server_of.get(row["id"], ""), now_us)) for row in deleted]
 
@@ -217,7 +219,7 @@ class Pollsters:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._settings = SettingsFile(service.choices)
+        self._settings = SettingsFile(service.policy_dir)
         self._registry = ResourceRegistry(service, self._settings)
         self._must_retry = False  # True if the last poll could not be stored.
 
@@ -245,7 +247,7 @@ class Pollsters:
         Raises:
             Unavailable: The database or the meter daemon is unavailable.
         """
-        interval_s = self._settings.now().levels.interval_s
+        interval_s = self._settings.current().levels.interval_s
         if self._must_retry or await periodic_lease.try_acquire(
             self._service, "levels", interval_s
         ):
@@ -259,7 +261,7 @@ class Pollsters:
         """Record current levels and end deleted resources, or raise Unavailable."""
         service = self._service
         await self._registry.sync_policy()
-        interval_us = self._settings.now().levels.interval_s * periodic_lease.SECOND_US
+        interval_us = self._settings.current().levels.interval_s * periodic_lease.SECOND_US
         now_us = service.now_us()
         # Aligned, so that another process would write the same timestamp.
         taken_us = now_us // interval_us * interval_us
@@ -274,7 +276,7 @@ class Pollsters:
                 db, existing | {row["id"] for row in projects}, images, now_us
             )
         await self._store_levels(levels, taken_us)
-        object_levels, unreadable = await self._accounts(projects)
+        object_levels, unreadable = await self._poll_object_storage(projects)
         await self._store_levels(object_levels, taken_us)
         async with service.database.read() as db:
             buckets = await deleted_buckets(
@@ -290,7 +292,7 @@ class Pollsters:
             pass
 
     async def _store_levels(self, levels: Sequence[Level], taken_us: int) -> None:
-        meters = frozenset(self._settings.now().levels.meters)
+        meters = frozenset(self._settings.current().levels.meters)
         for at in range(0, len(levels), BATCH_SIZE):
             samples = (
                 ResourceSample(
@@ -306,7 +308,7 @@ class Pollsters:
         statement = sa.select(table.c.id, table.c.name).where(sa.not_(table.c.is_domain))
         return await rows.fetch_all(db, statement)
 
-    async def _accounts(self, projects: Iterable[Row]) -> tuple[list[Level], set[str]]:
+    async def _poll_object_storage(self, projects: Iterable[Row]) -> tuple[list[Level], set[str]]:
         """Return object storage levels, and the IDs of projects that could not be read.
 
         Only projects that have containers or were measured before are included.
@@ -316,7 +318,7 @@ class Pollsters:
             list[Level](),
             self._service.now_us(),
         )
-        settings, unreadable = self._settings.now(), set[str]()
+        settings, unreadable = self._settings.current(), set[str]()
         meters = (*settings.levels.meters, *settings.traffic)
         if fetch_account is None or not any(name.startswith("storage.") for name in meters):
             return levels, unreadable
@@ -333,7 +335,7 @@ class Pollsters:
                 if account.containers or self._registry.is_cached(
                     account_resource(row["id"], now_us)
                 ):
-                    levels.extend(_objects(row["id"], account, now_us))
+                    levels.extend(_account_levels(row["id"], account, now_us))
 
         async with asyncio.TaskGroup() as group:
             for _ in range(CONCURRENT_ACCOUNTS):

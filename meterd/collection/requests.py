@@ -26,29 +26,29 @@ FLUSH_INTERVAL_S = 60.0
 SHUTDOWN_TIMEOUT_S = 1.0
 
 
-class Requests:
+class RequestCounter:
     """Request counter of one process."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._settings = SettingsFile(service.choices)
+        self._settings = SettingsFile(service.policy_dir)
         self._registry = ResourceRegistry(service, self._settings)
-        self._counted = Counter[str]()
-        self._left: list[
+        self._counts = Counter[str]()
+        self._unwritten: list[
             ResourceSample
         ] = []  # Unwritten samples, retried with the same timestamp so that they count once.
 
     def count(self, project_id: str) -> None:
         """Count one request, unless it has no project or comes from a service."""
         if project_id and project_id != SERVICE.project_id:
-            self._counted[project_id] += 1
+            self._counts[project_id] += 1
 
     async def store(self) -> None:
         """Write the counts. After Unavailable or Full, the next call writes them."""
         await self._write()
-        counted, self._counted, now_us = self._counted, Counter(), self._service.now_us()
-        if API_REQUEST in self._settings.now().traffic:
-            self._left = [
+        counted, self._counts, now_us = self._counts, Counter(), self._service.now_us()
+        if API_REQUEST in self._settings.current().traffic:
+            self._unwritten = [
                 ResourceSample(
                     caller_resource(project_id, now_us), now_us, {API_REQUEST: float(count)}
                 )
@@ -57,9 +57,9 @@ class Requests:
             await self._write()
 
     async def _write(self) -> None:
-        while self._left:
-            await self._registry.write(self._left[:BATCH_SIZE])
-            del self._left[:BATCH_SIZE]
+        while self._unwritten:
+            await self._registry.write(self._unwritten[:BATCH_SIZE])
+            del self._unwritten[:BATCH_SIZE]
 
     async def flush_on_shutdown(self) -> None:
         """Write the counts at shutdown, dropping any not written within `SHUTDOWN_TIMEOUT_S`."""
@@ -78,5 +78,5 @@ class Requests:
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
                 log.warning("failed to store request counts, will retry: %s", error)
             except Exception:  # Do not crash: the other services share this process.
-                self._left = []
+                self._unwritten = []
                 log.exception("failed to store request counts")

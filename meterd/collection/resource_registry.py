@@ -75,9 +75,9 @@ class StoredResource(NamedTuple):
 
     row: Row
     metrics: dict[str, Metric]
-    seen_us: int
+    loaded_us: int
 
-    def yields_to(self, resource: MeteredResource) -> bool:
+    def can_be_claimed_by(self, resource: MeteredResource) -> bool:
         """Return True if a metered resource with the same ID may take over this row.
 
         Users can choose image IDs, so an image must not take over another owner's row.
@@ -159,16 +159,16 @@ class ResourceRegistry:
         self._retention_loaded_us = now_us
         # Evict stale entries; active resources are reloaded before they get this old.
         for name, stored in list(self._cache.items()):
-            if abs(now_us - stored.seen_us) > 2 * CACHE_TTL_US:
+            if abs(now_us - stored.loaded_us) > 2 * CACHE_TTL_US:
                 del self._cache[name]
 
     # -- Database rows ----------------------------------------------------------------------------
 
     def _is_current(self, sample: ResourceSample) -> bool:
         stored = self._cache.get(sample.resource.id)
-        if stored is None or abs(self._service.now_us() - stored.seen_us) > CACHE_TTL_US:
+        if stored is None or abs(self._service.now_us() - stored.loaded_us) > CACHE_TTL_US:
             return False
-        if not stored.yields_to(sample.resource):
+        if not stored.can_be_claimed_by(sample.resource):
             return True
         return (
             stored.is_up_to_date(sample.resource) and sample.values.keys() <= stored.metrics.keys()
@@ -177,9 +177,9 @@ class ResourceRegistry:
     async def _refresh_resources(self, samples: Sequence[ResourceSample]) -> None:
         if samples:
             async with self._service.database.read() as db:
-                await self._read(db, [sample.resource.id for sample in samples])
+                await self._load_into_cache(db, [sample.resource.id for sample in samples])
 
-    async def _read(self, db: Connection, ids: Sequence[str]) -> None:
+    async def _load_into_cache(self, db: Connection, ids: Sequence[str]) -> None:
         resource_rows = await resources.by_ids(db, ids)
         metrics_of = await metrics.of_resources(db, ids)
         for name in ids:
@@ -207,10 +207,10 @@ class ResourceRegistry:
             try:
                 async with self._service.database.write() as db:
                     # Another process may have created them meanwhile.
-                    await self._read(db, ids)
+                    await self._load_into_cache(db, ids)
                     for sample in batch:
                         deleted_metrics += await self._sync_resource(db, sample)
-                    await self._read(db, ids)
+                    await self._load_into_cache(db, ids)
             except BaseException:
                 # The transaction may not have committed, so drop the rows cached within it.
                 for name in ids:
@@ -225,7 +225,7 @@ class ResourceRegistry:
         """
         resource, stored = sample.resource, self._cache.get(sample.resource.id)
         deleted_metrics: list[str] = []
-        if stored is not None and not stored.yields_to(resource):
+        if stored is not None and not stored.can_be_claimed_by(resource):
             return deleted_metrics
         if stored is not None and stored.row["creator_user_id"] != SERVICE.user_id:
             # A user created a resource with this ID. Delete it, so that none of the user's data
@@ -273,7 +273,7 @@ class ResourceRegistry:
         ]
         if conflicting_ids:
             await rows.delete(db, METRICS, METRICS.c.id.in_(conflicting_ids))
-        settings = self._settings.now()
+        settings = self._settings.current()
         policy_names = set((await db.execute(sa.select(POLICIES.c.name))).scalars())
         if POLICY not in policy_names:
             await rows.insert(db, POLICIES, {"name": POLICY, **settings.policy})
@@ -299,7 +299,7 @@ class ResourceRegistry:
 
     async def sync_policy(self) -> None:
         """Update the archive policy to match the operator's settings file."""
-        desired, match = self._settings.now().policy, POLICIES.c.name == POLICY
+        desired, match = self._settings.current().policy, POLICIES.c.name == POLICY
         async with self._service.database.read() as db:
             row = await rows.fetch_one(db, sa.select(POLICIES).where(match))
         if row is not None and any(row[name] != value for name, value in desired.items()):

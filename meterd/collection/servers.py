@@ -68,8 +68,8 @@ class HostResources(NamedTuple):
     `now` covers servers still on the host. `then` covers servers that left after the measurement.
     """
 
-    now: Sequence[tuple[MeteredResource, Reading]]
-    then: Sequence[tuple[MeteredResource, Reading]]
+    current: Sequence[tuple[MeteredResource, Reading]]
+    former: Sequence[tuple[MeteredResource, Reading]]
 
 
 async def parts_of(db: Connection, server_ids: Sequence[str]) -> set[tuple[str, str, str]]:
@@ -82,7 +82,7 @@ async def parts_of(db: Connection, server_ids: Sequence[str]) -> set[tuple[str, 
     }
 
 
-async def owned(
+async def match_readings(
     db: Connection, host: str, taken_us: int, readings: Sequence[Reading]
 ) -> HostResources:
     """Pair a host's readings with the resources that it may report on.
@@ -101,7 +101,9 @@ async def owned(
         if reading.server_id in host_servers
         and (reading.kind == SERVER or (reading.server_id, reading.kind, reading.part) in parts)
     ]
-    former_servers = await _previously_hosted(db, host, taken_us, sorted(reported_ids - host_servers.keys()))
+    former_servers = await _previously_hosted(
+        db, host, taken_us, sorted(reported_ids - host_servers.keys())
+    )
     former = [
         (to_resource(former_servers[reading.server_id], reading.kind, reading.part), reading)
         for reading in readings

@@ -26,7 +26,7 @@ from meterd.metrics import archive_policy
 from meterd.metrics.archive_policies import SPANS
 from meterd.metrics.fault import InputFault, invalid_value
 from meterd.metrics.times import SECOND_NS
-from meterd.metrics.validators import Check, fields, integer, listed, mapping, span, text
+from meterd.metrics.validators import Check, fields, integer, list_of, mapping, span, text
 from meterd.metrics.validators import Path as Place
 
 log = logging.getLogger("ringstack.metering")
@@ -91,7 +91,9 @@ def _interval(value: Any, path: Place = ()) -> int:
     seconds = span(value, path) / SECOND_NS
     minimum, maximum = INTERVAL_S
     if not minimum <= seconds <= maximum or seconds != int(seconds):
-        raise invalid_value(f"the interval must be an integer from {minimum} to {maximum} seconds", path)
+        raise invalid_value(
+            f"the interval must be an integer from {minimum} to {maximum} seconds", path
+        )
     return int(seconds)
 
 
@@ -107,7 +109,7 @@ def _meters_of(group: Mapping[str, Mapping[str, str]]) -> Check:
             raise InputFault(f"meter {str(value)[:80]!r} is not valid here", item_path)
         return str(value)
 
-    check_list = listed(name, most=len(meter_names))
+    check_list = list_of(name, most=len(meter_names))
 
     def check(value: Any, path: Place = ()) -> tuple[str, ...]:
         return meter_names if value == "all" else tuple(dict.fromkeys(check_list(value, path)))
@@ -123,7 +125,7 @@ def _method(value: Any, path: Place) -> str:
 
 def _policy(value: Any, path: Place = ()) -> Row:
     parsed = fields(
-        {"aggregation_methods": listed(_method, least=1), "definition": SPANS},
+        {"aggregation_methods": list_of(_method, least=1), "definition": SPANS},
         ("aggregation_methods", "definition"),
     )(value, path)
     try:
@@ -150,7 +152,7 @@ def _network(value: Any, path: Place) -> Network:
         raise InputFault(str(error), path) from None
 
 
-CHECK = fields(
+FILE_SCHEMA = fields(
     {
         "servers": fields({"interval": _interval, "meters": _meters_of(SERVER_METERS)}),
         "levels": fields({"interval": _interval, "meters": _meters_of(LEVELS)}),
@@ -159,14 +161,14 @@ CHECK = fields(
         "other_policies": mapping(_meter, text(255, 1), len(UNITS)),
         "batches": fields({"timespan": _seconds}),
         "usage": fields({"timespan": _seconds}),
-        "webhooks": fields({"allow": listed(_network), "ports": listed(integer(1, 65_535))}),
+        "webhooks": fields({"allow": list_of(_network), "ports": list_of(integer(1, 65_535))}),
     }
 )
 
 
-def read(source: str) -> Settings:
+def parse_settings(source: str) -> Settings:
     """Parse settings over the defaults, or raise Refused with the line number."""
-    merged, overrides = yaml_lines.read(DEFAULTS, CHECK), yaml_lines.read(source, CHECK)
+    merged, overrides = yaml_lines.read(DEFAULTS, FILE_SCHEMA), yaml_lines.read(source, FILE_SCHEMA)
     for name, value in overrides.items():
         is_section = name in {"servers", "levels", "traffic", "batches", "usage", "webhooks"}
         merged[name] = merged[name] | value if is_section else value
@@ -195,13 +197,13 @@ def load(path: Path) -> Settings:
     try:
         raw = path.read_bytes()
     except FileNotFoundError:
-        return read("")
+        return parse_settings("")
     except OSError as error:
         raise Refused("BadSettings", f"{path}: {error}") from None
     if len(raw) > BYTES_MAX:
         raise Refused("BadSettings", f"{path} is longer than {BYTES_MAX} bytes")
     try:
-        return read(raw.decode())
+        return parse_settings(raw.decode())
     except UnicodeDecodeError:
         raise Refused("BadSettings", f"{path} is not valid UTF-8") from None
     except Refused as error:
@@ -214,9 +216,9 @@ class SettingsFile:
     def __init__(self, directory: Path | None) -> None:
         self._path = None if directory is None else directory / FILE
         self._stamp: tuple[int, int, int] | None = None
-        self._settings = read("")
+        self._settings = parse_settings("")
 
-    def now(self) -> Settings:
+    def current(self) -> Settings:
         """Return the current settings, or the previous ones if the file is invalid."""
         if self._path is None:
             return self._settings
@@ -235,7 +237,7 @@ class SettingsFile:
 
 
 @cache
-def file_in(directory: Path | None) -> SettingsFile:
+def shared_settings(directory: Path | None) -> SettingsFile:
     """Return a shared SettingsFile, for callers that do not hold their own."""
     return SettingsFile(directory)
 

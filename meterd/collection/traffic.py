@@ -15,7 +15,7 @@ from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.route import Route
 from core.sql import rows
-from core.telemetry.traffic import REPORT_BYTES_MAX, Report, Used
+from core.telemetry.traffic import REPORT_BYTES_MAX, BucketTraffic, Report
 from meterd.collection.host_calls import AHEAD_US_MAX, RULE
 from meterd.collection.meters import ACCOUNT_METERS, BUCKET_METERS
 from meterd.collection.pollsters import BATCH_SIZE, account_resource, bucket_resources
@@ -29,7 +29,7 @@ class TrafficCalls:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._settings = SettingsFile(service.choices)
+        self._settings = SettingsFile(service.policy_dir)
         self._registry = ResourceRegistry(service, self._settings)
 
     def routes(self) -> list[Route]:
@@ -39,7 +39,7 @@ class TrafficCalls:
     async def store_report(self, call: ApiRequest) -> None:
         """Store a report idempotently, skipping accounts that are not projects."""
         call.allow()
-        if not call.identity.speaks_for(call.variables["host"]):
+        if not call.identity.may_act_for(call.variables["host"]):
             raise forbidden("A host can only act on its own behalf.")
         try:
             report = msgspec.json.decode(call.raw, type=Report)
@@ -47,8 +47,8 @@ class TrafficCalls:
             raise bad_request("The report could not be parsed.") from None
         if report.taken_us > self._service.now_us() + AHEAD_US_MAX:
             raise bad_request("The report timestamp is in the future.")
-        by_project: dict[str, list[Used]] = {}
-        for entry in report.used if self._settings.now().traffic else ():
+        by_project: dict[str, list[BucketTraffic]] = {}
+        for entry in report.used if self._settings.current().traffic else ():
             by_project.setdefault(entry.project_id, []).append(entry)
         project_ids, samples = sorted(by_project), list[ResourceSample]()
         for at in range(0, len(project_ids), BATCH_SIZE):
@@ -64,7 +64,7 @@ class TrafficCalls:
             )
 
     async def _project_samples(
-        self, entries: Sequence[Used], taken_us: int
+        self, entries: Sequence[BucketTraffic], taken_us: int
     ) -> list[ResourceSample]:
         """Return samples for a project's total and its buckets, or raise Unavailable."""
         project_id, fetch_account = entries[0].project_id, self._service.account_of
@@ -86,10 +86,10 @@ class TrafficCalls:
         ]
 
     def _sum(
-        self, resource: MeteredResource, meters: Sequence[str], entries: Sequence[Used]
+        self, resource: MeteredResource, meters: Sequence[str], entries: Sequence[BucketTraffic]
     ) -> ResourceSample:
         counts = ((entry.requests, entry.incoming_bytes, entry.outgoing_bytes) for entry in entries)
         values = zip(meters, map(sum, zip(*counts, strict=True)), strict=True)
-        enabled_meters = self._settings.now().traffic
+        enabled_meters = self._settings.current().traffic
         enabled_values = {name: float(value) for name, value in values if name in enabled_meters}
         return ResourceSample(resource, resource.started_us, enabled_values)

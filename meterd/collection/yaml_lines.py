@@ -30,7 +30,7 @@ def line_of(node: yaml.Node | None, path: Sequence[Any]) -> int:
     return line + 1
 
 
-def _check_names(node: yaml.Node | None) -> None:
+def _check_duplicate_keys(node: yaml.Node | None) -> None:
     """Raise Refused for a duplicate key, which YAML would silently ignore."""
     if isinstance(node, yaml.MappingNode):
         seen_keys: set[str] = set()
@@ -39,17 +39,17 @@ def _check_names(node: yaml.Node | None) -> None:
                 line = key.start_mark.line + 1
                 raise Refused("BadSettings", f"line {line}: duplicate key {key.value}")
             seen_keys.add(str(key.value))
-            _check_names(item)
+            _check_duplicate_keys(item)
     elif isinstance(node, yaml.SequenceNode):
         for item in node.value:
-            _check_names(item)
+            _check_duplicate_keys(item)
 
 
 def read(source: str, check: Check, loader: type[yaml.SafeLoader] = yaml.SafeLoader) -> Any:
     """Parse and validate YAML, or raise Refused with the line number in its message."""
     try:
         node = yaml.compose(source, loader)
-        _check_names(node)
+        _check_duplicate_keys(node)
         document = yaml.load(source, loader)  # noqa: S506 - the loader is a SafeLoader
     except yaml.YAMLError as error:
         mark = getattr(error, "problem_mark", None)

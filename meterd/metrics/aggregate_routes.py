@@ -17,8 +17,8 @@ from core.api.route import Route
 from core.sql.rows import Row
 from meterd.metrics import arguments, metrics, reading, resource_history, resources, selection
 from meterd.metrics.fault import InputFault, MetricFault
-from meterd.metrics.operations import Reader, Reference
-from meterd.metrics.reading import MeasuresQuery, ReferencedMetric, job_of, require_result
+from meterd.metrics.operations import OperationsParser, Reference
+from meterd.metrics.reading import MeasuresQuery, ReferencedMetric, build_job, require_result
 from meterd.metrics.validators import body_of, fields, text, uuid_text
 from meterd.service import Service
 
@@ -38,7 +38,7 @@ class AggregateQuery(NamedTuple):
 
     operations: Any
     references: list[Reference]
-    about: MeasuresQuery
+    options: MeasuresQuery
     groups: list[str]
     details: bool
 
@@ -65,7 +65,7 @@ class Aggregates:
         if options.fill is None and options.overlap is None:
             options = options._replace(fill="dropna")
         body = BODY(body_of(call), ())
-        reader = Reader()
+        reader = OperationsParser()
         operations = reader.operations(body["operations"], ("operations",))
         groups = sorted(set(arguments.get_all(call, "groupby")))
         query = AggregateQuery(operations, list(reader.references), options, groups, details)
@@ -93,12 +93,12 @@ class Aggregates:
             )
             for name, key in zip(names, references, strict=True)
         ]
-        (result,) = await self._calculate([job_of(referenced, query.operations, query.about)])
-        body: dict[str, Any] = {"measures": _measures(result, referenced)}
+        (result,) = await self._calculate([build_job(referenced, query.operations, query.options)])
+        body: dict[str, Any] = {"measures": _render_measures(result, referenced)}
         if query.details:
             body["references"] = [
                 metrics.render_metric(row, selected.policy_of(row))
-                | {"resource": _owner(selected.resources.get(row["resource_id"]))}
+                | {"resource": _render_owner(selected.resources.get(row["resource_id"]))}
                 for row in selected.metrics.values()
             ]
         return body
@@ -107,9 +107,7 @@ class Aggregates:
         results: list[Any] = await self._service.measures.calculate("metric.aggregates", jobs)
         return [require_result(result) for result in results]
 
-    async def _aggregate_by_search(
-        self, call: ApiRequest, query: AggregateQuery, body: Row
-    ) -> Any:
+    async def _aggregate_by_search(self, call: ApiRequest, query: AggregateQuery, body: Row) -> Any:
         kind, resource_rows = await selection.search_resources(
             self._service, call, body["resource_type"], body["search"], query.groups
         )
@@ -118,7 +116,9 @@ class Aggregates:
             by_resource = await selection.referenced_metrics(db, resource_rows, query.references)
         parts: list[tuple[dict[str, Any], list[ReferencedMetric]]] = []
         for group, members in groupby(resource_views, partial(group_of, query.groups)):
-            referenced = [reference for member in members for reference in by_resource[member["id"]]]
+            referenced = [
+                reference for member in members for reference in by_resource[member["id"]]
+            ]
             if referenced:
                 parts.append((group, referenced))
         if not parts:
@@ -126,21 +126,19 @@ class Aggregates:
         selection.check_size([referenced for _, referenced in parts])
         results = await self._calculate(
             [
-                job_of(group_metrics, query.operations, query.about)
+                build_job(group_metrics, query.operations, query.options)
                 for _, group_metrics in parts
             ]
         )
         bodies = []
         for (group, referenced), result in zip(parts, results, strict=True):
-            measures: dict[str, Any] = {"measures": _measures(result, referenced)}
+            measures: dict[str, Any] = {"measures": _render_measures(result, referenced)}
             if query.details:
-                measures["references"] = _references(resource_views, referenced)
+                measures["references"] = _referenced_resources(resource_views, referenced)
             bodies.append({"group": group, "measures": measures})
         return bodies if query.groups else bodies[0]["measures"]
 
-    async def _aggregate_history(
-        self, call: ApiRequest, query: AggregateQuery, body: Row
-    ) -> Any:
+    async def _aggregate_history(self, call: ApiRequest, query: AggregateQuery, body: Row) -> Any:
         """Aggregate by group, counting each resource in the group it had at each time."""
         kind, revision_rows = await selection.search_resources(
             self._service,
@@ -148,7 +146,7 @@ class Aggregates:
             body["resource_type"],
             body["search"],
             query.groups,
-            during=query.about,
+            during=query.options,
         )
         async with self._database.read() as db:
             resource_views = await resources.render_resources(db, kind, revision_rows)
@@ -156,17 +154,17 @@ class Aggregates:
                 db, revision_rows, query.references
             )
         parts = []
-        for group, periods in resource_history.grouped(
-            revision_rows, resource_views, query.groups, query.about
+        for group, periods in resource_history.group_intervals(
+            revision_rows, resource_views, query.groups, query.options
         ):
             measured_periods = [
                 period for period in periods if metrics_by_resource[period.resource_id]
             ]
             jobs = [
-                job_of(
+                build_job(
                     metrics_by_resource[period.resource_id],
                     query.operations,
-                    query.about._replace(start=period.start, stop=period.stop),
+                    query.options._replace(start=period.start, stop=period.stop),
                 )
                 for period in measured_periods
             ]
@@ -191,7 +189,7 @@ class Aggregates:
             if aggregated != b"[]":
                 measures: dict[str, Any] = {"measures": {"aggregated": msgspec.Raw(aggregated)}}
                 if query.details:
-                    measures["references"] = _references(resource_views, referenced)
+                    measures["references"] = _referenced_resources(resource_views, referenced)
                 bodies.append({"group": group, "measures": measures})
         if not bodies:
             raise query.no_match_error()
@@ -203,11 +201,11 @@ def group_of(names: Sequence[str], resource_view: Row) -> dict[str, Any]:
     return {name: resource_view[name] for name in names}
 
 
-def _owner(row: Row | None) -> dict[str, Any] | None:
+def _render_owner(row: Row | None) -> dict[str, Any] | None:
     return None if row is None else resources.render_resource(row, {}, None)
 
 
-def _references(
+def _referenced_resources(
     resource_views: Sequence[dict[str, Any]], referenced: Sequence[ReferencedMetric]
 ) -> list[dict[str, Any]]:
     """Return the resources that own the referenced metrics."""
@@ -219,7 +217,7 @@ def _references(
     ]
 
 
-def _measures(result: Any, referenced: Sequence[ReferencedMetric]) -> dict[str, Any]:
+def _render_measures(result: Any, referenced: Sequence[ReferencedMetric]) -> dict[str, Any]:
     """Return the aggregated series, or each series by resource, name and method."""
     if "aggregated" in result:
         return {"aggregated": msgspec.Raw(result["aggregated"])}

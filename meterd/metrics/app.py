@@ -20,9 +20,9 @@ from meterd.collection.traffic import TrafficCalls
 from meterd.metrics.aggregate_routes import Aggregates
 from meterd.metrics.archive_policies import ArchivePolicies
 from meterd.metrics.batches import Batches
-from meterd.metrics.defaults import fill
+from meterd.metrics.defaults import insert_defaults
 from meterd.metrics.discovery import Discovery
-from meterd.metrics.fault import error_response, page_of
+from meterd.metrics.fault import error_response, to_html_response
 from meterd.metrics.legacy_aggregation import LegacyAggregation
 from meterd.metrics.metric_routes import Metrics
 from meterd.metrics.metrics import sweep
@@ -37,7 +37,7 @@ PREFIX = "/metric"
 SLASHES = re.compile("/{2,}")
 NOT_IMPLEMENTED = ("/v1/influxdb", "/v1/prometheus")
 JSON_TYPES = frozenset({"application/json", "application/*", "*/*"})
-PAGE_TYPES = frozenset({"text/html", "text/*", "*/*"})
+HTML_TYPES = frozenset({"text/html", "text/*", "*/*"})
 # Smaller responses are spaced like Gnocchi's, because users' scripts search the text.
 SPACED_BYTES_MAX = 100_000
 
@@ -45,10 +45,10 @@ SPACED_BYTES_MAX = 100_000
 async def prepare(service: Service) -> None:
     """Migrate the tables, and insert the defaults in a new cloud."""
     await migrate(service.database, SCHEMA)
-    await fill(service)
+    await insert_defaults(service)
 
 
-def _open(handler: Handler) -> Handler:
+def _allow_not_found(handler: Handler) -> Handler:
     """Wrap a handler so that any caller may receive a 404.
 
     IDs are not secret, and clients create the resources that are missing.
@@ -56,7 +56,7 @@ def _open(handler: Handler) -> Handler:
 
     @wraps(handler)
     async def wrapper(call: ApiRequest) -> Any:
-        call.absence_is_open = True
+        call.not_found_is_public = True
         return await handler(call)
 
     return wrapper
@@ -78,10 +78,10 @@ def routes_of(service: Service) -> list[Route]:
         LegacyAggregation(service),
     )
     all_routes = [route for handler in handlers for route in handler.routes()]
-    return [route._replace(handler=_open(route.handler)) for route in all_routes]
+    return [route._replace(handler=_allow_not_found(route.handler)) for route in all_routes]
 
 
-def accepted(request: Request) -> list[str]:
+def accepted_types(request: Request) -> list[str]:
     """Return the accepted media types, most preferred first; `*/*` by default."""
     weighted: list[tuple[float, int, str]] = []
     for media_range in (request.header("accept") or "*/*").lower().split(","):
@@ -102,15 +102,15 @@ class MetricApp(App):
 
     async def handle(self, request: Request) -> Response:
         request.path = SLASHES.sub("/", request.path)  # gnocchiclient doubles some slashes.
-        media_types = accepted(request)
+        media_types = accepted_types(request)
         if JSON_TYPES.isdisjoint(media_types):
             rejection = error_response(Fault(406, "Answers are application/json."))
-            return page_of(rejection)
+            return to_html_response(rejection)
         response = await super().handle(request)
         # Gnocchi's clients expect HTML by default only for client errors.
-        html_types = PAGE_TYPES if response.status < 500 else PAGE_TYPES - JSON_TYPES
+        html_types = HTML_TYPES if response.status < 500 else HTML_TYPES - JSON_TYPES
         if response.status >= 400 and media_types[0] in html_types:
-            return page_of(response)
+            return to_html_response(response)
         if isinstance(response.body, bytes) and 0 < len(response.body) <= SPACED_BYTES_MAX:
             response.body = msgspec.json.format(response.body, indent=0)
         return response
@@ -123,7 +123,7 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
     """
     return MetricApp(
         service.env,
-        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
+        RouteTable(routes_of(service), unimplemented=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.metric_policy,
         authenticate=authenticate,

@@ -19,17 +19,17 @@ from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import archive_policy
 from meterd.metrics.fault import MetricFault, invalid_value
-from meterd.metrics.validators import body_of, fields, integer, listed, span, text
+from meterd.metrics.validators import body_of, fields, integer, list_of, span, text
 from meterd.service import Service
 
 POLICIES = tables.archive_policy
 RULES = tables.archive_policy_rule
 METRICS = tables.metric
 
-TOP, RULE_TOP = "/v1/archive_policy", "/v1/archive_policy_rule"
-ONE, ONE_RULE = f"{TOP}/{{name}}", f"{RULE_TOP}/{{name}}"
+COLLECTION_PATH, RULES_PATH = "/v1/archive_policy", "/v1/archive_policy_rule"
+ITEM_PATH, RULE_PATH = f"{COLLECTION_PATH}/{{name}}", f"{RULES_PATH}/{{name}}"
 RULES_MAX = 1000
-SPANS = listed(
+SPANS = list_of(
     fields({"granularity": span, "points": integer(1), "timespan": span}),
     least=1,
     most=archive_policy.SPANS_MAX,
@@ -47,16 +47,16 @@ CREATE_BODY = fields(
         "name": text(255, 1),
         "back_window": integer(0),
         "definition": SPANS,
-        "aggregation_methods": listed(_method),
+        "aggregation_methods": list_of(_method),
     },
     ("name", "definition"),
 )
-CHANGE = fields({"definition": SPANS, "back_window": integer(0)}, ("definition",))
-RULE = fields(
+UPDATE_BODY = fields({"definition": SPANS, "back_window": integer(0)}, ("definition",))
+RULE_BODY = fields(
     {"name": text(255, 1), "metric_pattern": text(255), "archive_policy_name": text()},
     ("name", "metric_pattern", "archive_policy_name"),
 )
-RENAME = fields({"name": text(255, 1)}, ("name",))
+RENAME_BODY = fields({"name": text(255, 1)}, ("name",))
 
 
 async def get_policy(db: Connection, name: str) -> Row | None:
@@ -92,16 +92,16 @@ class ArchivePolicies:
 
     def routes(self) -> list[Route]:
         return [
-            Route("GET", TOP, "list archive policy", self.index),
-            Route("POST", TOP, "create archive policy", self.create, 201),
-            Route("GET", ONE, "get archive policy", self.show),
-            Route("PATCH", ONE, "update archive policy", self.update),
-            Route("DELETE", ONE, "delete archive policy", self.delete, 204),
-            Route("GET", RULE_TOP, "list archive policy rule", self.rule_index),
-            Route("POST", RULE_TOP, "create archive policy rule", self.create_rule, 201),
-            Route("GET", ONE_RULE, "get archive policy rule", self.show_rule),
-            Route("PATCH", ONE_RULE, "update archive policy rule", self.rename_rule),
-            Route("DELETE", ONE_RULE, "delete archive policy rule", self.delete_rule, 204),
+            Route("GET", COLLECTION_PATH, "list archive policy", self.index),
+            Route("POST", COLLECTION_PATH, "create archive policy", self.create, 201),
+            Route("GET", ITEM_PATH, "get archive policy", self.show),
+            Route("PATCH", ITEM_PATH, "update archive policy", self.update),
+            Route("DELETE", ITEM_PATH, "delete archive policy", self.delete, 204),
+            Route("GET", RULES_PATH, "list archive policy rule", self.rule_index),
+            Route("POST", RULES_PATH, "create archive policy rule", self.create_rule, 201),
+            Route("GET", RULE_PATH, "get archive policy rule", self.show_rule),
+            Route("PATCH", RULE_PATH, "update archive policy rule", self.rename_rule),
+            Route("DELETE", RULE_PATH, "delete archive policy rule", self.delete_rule, 204),
         ]
 
     async def index(self, call: ApiRequest) -> list[dict[str, Any]]:
@@ -151,7 +151,7 @@ class ArchivePolicies:
         call.allow()
         async with self._database.read() as db:
             await self._load_addressed(db, call)
-        body = CHANGE(body_of(call), ())
+        body = UPDATE_BODY(body_of(call), ())
         async with self._database.write() as db:
             row = await self._load_addressed(db, call)
             try:
@@ -159,7 +159,7 @@ class ArchivePolicies:
             except ValueError as error:
                 raise MetricFault(400, str(error)) from None
             try:
-                spans = archive_policy.changed(row, new)
+                spans = archive_policy.check_same_granularities(row, new)
             except ValueError as error:
                 message = f"Archive policy {row['name']} does not support change: {error}"
                 raise MetricFault(400, message) from None
@@ -189,12 +189,12 @@ class ArchivePolicies:
     async def create_rule(self, call: ApiRequest) -> ApiResponse:
         """Create an archive policy rule."""
         call.allow()
-        row = RULE(body_of(call), ())
+        row = RULE_BODY(body_of(call), ())
         async with self._database.write() as db:
             if await get_policy(db, row["archive_policy_name"]) is None:
                 cause = "Archive policy does not exist"
                 raise MetricFault(400, {"cause": cause, "detail": row["archive_policy_name"]})
-            if await self._rule(db, row["name"]) is not None:
+            if await self._get_rule(db, row["name"]) is not None:
                 raise MetricFault(409, f"Archive policy rule {row['name']} already exists")
             if await rows.count(db, RULES) >= RULES_MAX:
                 raise MetricFault(400, f"The limit of {RULES_MAX} rules has been reached")
@@ -203,12 +203,12 @@ class ArchivePolicies:
         return ApiResponse(row, headers=headers)
 
     @staticmethod
-    async def _rule(db: Connection, name: str) -> Row | None:
+    async def _get_rule(db: Connection, name: str) -> Row | None:
         return await rows.fetch_one(db, sa.select(RULES).where(RULES.c.name == name))
 
     async def _require_rule(self, db: Connection, call: ApiRequest) -> Row:
         name = call.variables["name"]
-        row = await self._rule(db, name)
+        row = await self._get_rule(db, name)
         if row is None:
             raise MetricFault(404, f"Archive policy rule {name} does not exist")
         return row
@@ -224,10 +224,10 @@ class ArchivePolicies:
         call.allow()
         async with self._database.read() as db:
             await self._require_rule(db, call)
-        name = RENAME(body_of(call), ())["name"]
+        name = RENAME_BODY(body_of(call), ())["name"]
         async with self._database.write() as db:
             row = await self._require_rule(db, call)
-            if await self._rule(db, name) is not None:
+            if await self._get_rule(db, name) is not None:
                 raise MetricFault(
                     400,
                     f"Archive policy rule {row['name']} does not support change: Archive "

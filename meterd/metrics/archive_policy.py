@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from meterd.metrics.times import SECOND_NS, seconds_of, span_text
+from meterd.metrics.times import SECOND_NS, format_timespan, seconds_of
 
 SIMPLE = ("mean", "sum", "last", "max", "min", "std", "median", "first", "count")
 PLAIN = frozenset({*SIMPLE, *(f"{number}pct" for number in range(1, 100))})
@@ -35,9 +35,9 @@ class Span(NamedTuple):
         """Return the API representation of the span."""
         timespan = self.timespan
         return {
-            "granularity": span_text(self.granularity),
+            "granularity": format_timespan(self.granularity),
             "points": self.points,
-            "timespan": None if timespan is None else span_text(timespan),
+            "timespan": None if timespan is None else format_timespan(timespan),
         }
 
 
@@ -121,7 +121,7 @@ def render_policy(row: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def changed(row: Mapping[str, Any], spans: Iterable[Span]) -> list[Span]:
+def check_same_granularities(row: Mapping[str, Any], spans: Iterable[Span]) -> list[Span]:
     """Return the new spans, or raise ValueError if their granularities differ."""
     new = list(spans)
     old = sorted(spans_of(row), key=lambda span: span.granularity)

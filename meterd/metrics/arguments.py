@@ -7,10 +7,10 @@ from typing import Any
 
 from core.api.call import ApiRequest
 from meterd.metrics.fault import MetricFault, invalid_argument
-from meterd.metrics.times import instant_ns, span_ns
+from meterd.metrics.times import parse_timespan, parse_timestamp
 
-YES = frozenset({"t", "true", "on", "y", "yes", "1"})
-NO = frozenset({"f", "false", "off", "n", "no", "0"})
+TRUE_VALUES = frozenset({"t", "true", "on", "y", "yes", "1"})
+FALSE_VALUES = frozenset({"f", "false", "off", "n", "no", "0"})
 CALENDAR = frozenset("YHQMW")  # Years, half-years, quarters, months and weeks.
 
 
@@ -18,8 +18,8 @@ def flag(call: ApiRequest, name: str, *, default: bool = False) -> bool:
     """Parse a boolean parameter, or raise Fault 400."""
     raw = call.query.get(name)
     word = "" if raw is None else raw.strip().lower()
-    if raw is None or word in YES | NO:
-        return default if raw is None else word in YES
+    if raw is None or word in TRUE_VALUES | FALSE_VALUES:
+        return default if raw is None else word in TRUE_VALUES
     raise MetricFault(400, f"Unable to parse `{name}': Unrecognized value '{raw[:80]}'")
 
 
@@ -28,7 +28,7 @@ def get_all(call: ApiRequest, name: str) -> list[str]:
     return [value for field, value in call.query.fields if field == name]
 
 
-def _read(call: ApiRequest, name: str, parse: Callable[[str], Any], reason: str = "") -> Any:
+def _parse_param(call: ApiRequest, name: str, parse: Callable[[str], Any], reason: str = "") -> Any:
     raw = call.query.get(name)
     if raw is None:
         return None
@@ -40,15 +40,15 @@ def _read(call: ApiRequest, name: str, parse: Callable[[str], Any], reason: str 
 
 def instant(call: ApiRequest, name: str, now_ns: int) -> int | None:
     """Parse a timestamp parameter in nanoseconds (None if absent), or raise Fault 400."""
-    timestamp_ns: int | None = _read(
-        call, name, lambda raw: instant_ns(raw, now_ns), "Must be a datetime or a timestamp"
+    timestamp_ns: int | None = _parse_param(
+        call, name, lambda raw: parse_timestamp(raw, now_ns), "Must be a datetime or a timestamp"
     )
     return timestamp_ns
 
 
 def granularity(call: ApiRequest) -> int | None:
     """Parse `granularity` in nanoseconds (None if absent), or raise Fault 400."""
-    step_ns: int | None = _read(call, "granularity", span_ns)
+    step_ns: int | None = _parse_param(call, "granularity", parse_timespan)
     return step_ns
 
 
@@ -66,6 +66,6 @@ def resampling(call: ApiRequest) -> int | str | None:
     if raw in CALENDAR:
         return raw
     try:
-        return span_ns(raw)
+        return parse_timespan(raw)
     except ValueError as error:
         raise MetricFault(400, str(error)) from None

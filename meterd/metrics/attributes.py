@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
-from meterd.metrics.times import instant_ns, instant_text
+from meterd.metrics.times import format_timestamp, parse_timestamp
 from meterd.metrics.validators import (
     Check,
     Path,
@@ -55,7 +55,7 @@ def check_name(name: str) -> None:
         raise MetricFault(400, message)
 
 
-def spec_of(value: Any, path: Path = (), *, options: bool = False) -> Spec:
+def parse_spec(value: Any, path: Path = (), *, options: bool = False) -> Spec:
     """Parse an attribute definition.
 
     With `options`, it may include the `fill` value for existing resources.
@@ -81,19 +81,19 @@ def spec_of(value: Any, path: Path = (), *, options: bool = False) -> Spec:
     return spec
 
 
-def specs_of(value: Any, path: Path = ()) -> dict[str, Spec]:
+def parse_specs(value: Any, path: Path = ()) -> dict[str, Spec]:
     """Parse all attribute definitions of a resource type."""
     if not isinstance(value, dict):
         raise invalid_value("expected a dictionary", path)
     if len(value) > ATTRIBUTES_MAX:
         raise invalid_value(f"length of value must be at most {ATTRIBUTES_MAX}", path)
-    specs = {name: spec_of(item, (*path, name)) for name, item in value.items()}
+    specs = {name: parse_spec(item, (*path, name)) for name, item in value.items()}
     for name in specs:
         check_name(name)
     return specs
 
 
-def check_of(spec: Spec, now_ns: int) -> Check:
+def validator_for(spec: Spec, now_ns: int) -> Check:
     """Return the validator for an attribute's values."""
     kind = spec["type"]
     if kind == "string":
@@ -124,7 +124,7 @@ def instant(now_ns: int) -> Check:
 
     def check(value: Any, path: Path = ()) -> int:
         try:
-            return instant_ns(value, now_ns) // 1000
+            return parse_timestamp(value, now_ns) // 1000
         except ValueError as error:
             raise invalid_value(str(error), path) from None
 
@@ -141,7 +141,7 @@ def fill_of(name: str, spec: Spec, now_ns: int) -> Any:
     reason = "must not be empty if required=True"
     if fill is not None:
         try:
-            return check_of(spec, now_ns)(fill, ())
+            return validator_for(spec, now_ns)(fill, ())
         except InputFault as fault:
             reason = fault.reason
     elif not spec["required"]:
@@ -153,7 +153,7 @@ def fill_of(name: str, spec: Spec, now_ns: int) -> Any:
 def render_attributes(specs: Mapping[str, Spec], values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the API representation of a row's attribute values."""
     return {
-        name: instant_text(values[name])
+        name: format_timestamp(values[name])
         if spec["type"] == "datetime" and values.get(name) is not None
         else values.get(name)
         for name, spec in specs.items()

@@ -12,8 +12,8 @@ from core.sql.rows import Row
 from meterd.metrics import creator, measures, metrics, quota, resources
 from meterd.metrics.arguments import flag
 from meterd.metrics.fault import MetricFault, invalid_value
-from meterd.metrics.measures import Points, Reader
-from meterd.metrics.resource_id import id_by
+from meterd.metrics.measures import MeasuresParser, Points
+from meterd.metrics.resource_id import id_validator
 from meterd.metrics.validators import body_of, fields, identifier, mapping
 from meterd.service import Service
 
@@ -58,7 +58,7 @@ class Batches:
         names = sorted({row["resource_id"] for row in metric_rows if row["resource_id"]})
         return {row["id"]: row for row in await resources.by_ids(db, names)}
 
-    async def _allow(self, db: Connection, call: ApiRequest, metric_rows: list[Row]) -> None:
+    async def _authorize(self, db: Connection, call: ApiRequest, metric_rows: list[Row]) -> None:
         """Raise Fault 403 unless the caller may post measures to every metric."""
         owners = await self._owners(db, metric_rows)
         for row in metric_rows:
@@ -73,15 +73,15 @@ class Batches:
             }
             missing = sorted(set(body) - set(metrics_by_id))
             if missing:
-                call.absence_is_open = True
+                call.not_found_is_public = True
                 raise MetricFault(400, f"Unknown metrics: {', '.join(missing[:REPORTED_MAX])}")
-            await self._allow(db, call, list(metrics_by_id.values()))
+            await self._authorize(db, call, list(metrics_by_id.values()))
             policies = await metrics.policies_of(db, metrics_by_id.values())
         if not body:
             call.allowed = True
-        reader = Reader(self._service.now_us() * 1000)
+        reader = MeasuresParser(self._service.now_us() * 1000)
         points = {
-            name: await reader.points(raw_measures, (name,)) for name, raw_measures in body.items()
+            name: await reader.parse(raw_measures, (name,)) for name, raw_measures in body.items()
         }
         await measures.store_points(self._service, metrics_by_id, policies, points)
 
@@ -90,7 +90,7 @@ class Batches:
 
         With `create_metrics`, missing metrics are created.
         """
-        parse_resource_id = id_by(creator.creator_of(call.identity))
+        parse_resource_id = id_validator(creator.creator_of(call.identity))
         original: dict[str, str] = {}
 
         def resolve_resource_id(value: Any, path: tuple[Any, ...]) -> str:
@@ -102,15 +102,15 @@ class Batches:
         body = mapping(resolve_resource_id, inner, METRICS_MAX)(body_of(call), ())
         if sum(map(len, body.values())) > METRICS_MAX:
             raise invalid_value(f"more than {METRICS_MAX} metrics in one request", ())
-        reader = Reader(self._service.now_us() * 1000)
+        reader = MeasuresParser(self._service.now_us() * 1000)
         points = {
-            (owner, name): await reader.points(entry["measures"], (owner, name))
+            (owner, name): await reader.parse(entry["measures"], (owner, name))
             for owner, entries in body.items()
             for name, entry in entries.items()
         }
         metrics_by_key = await self._resolve_metrics(call, body, original)
         async with self._database.read() as db:
-            await self._allow(db, call, list(metrics_by_key.values()))
+            await self._authorize(db, call, list(metrics_by_key.values()))
             policies = await metrics.policies_of(db, metrics_by_key.values())
         if not metrics_by_key:
             call.allowed = True
@@ -136,7 +136,7 @@ class Batches:
             )
             raise MetricFault(400, f"Unknown metrics: {missing_names}")
         async with self._database.read() as db:
-            await self._resources(db, call, missing, original)
+            await self._check_resources(db, call, missing, original)
         for at in range(0, len(missing), CREATE_BATCH_SIZE):
             batch: dict[str, dict[str, Row]] = {}
             for owner, name in missing[at : at + CREATE_BATCH_SIZE]:
@@ -145,7 +145,7 @@ class Batches:
         return metrics_by_key
 
     @staticmethod
-    async def _resources(
+    async def _check_resources(
         db: Connection, call: ApiRequest, missing: list[tuple[str, str]], original: dict[str, str]
     ) -> None:
         """Raise Fault 400 if a new metric's resource is missing, or 403 if forbidden."""
@@ -168,10 +168,10 @@ class Batches:
         async with self._database.write() as db:
             await quota.check(db, call)
             existing, missing = await self._find_existing(db, body)
-            await self._resources(db, call, missing, original)
-            made_by = creator.creator_columns(call.identity)
+            await self._check_resources(db, call, missing, original)
+            created_by = creator.creator_columns(call.identity)
             new = [metrics.NewMetric(name, owner, body[owner][name]) for owner, name in missing]
-            created = await metrics.create(self._service, db, made_by, new)
+            created = await metrics.create(self._service, db, created_by, new)
         return existing | dict(zip(missing, created, strict=True))
 
     @staticmethod

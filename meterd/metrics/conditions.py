@@ -11,13 +11,13 @@ from core.http.server import Request
 Headers = tuple[tuple[str, str], ...]
 
 
-def _tags(header: str | None) -> set[str] | None:
+def _parse_etags(header: str | None) -> set[str] | None:
     if header is None:
         return None
     return {etag.strip().removeprefix("W/").strip('"') for etag in header.split(",")}
 
 
-def _moment(header: str | None) -> datetime | None:
+def _parse_http_date(header: str | None) -> datetime | None:
     """Parse an HTTP date. An invalid date is treated as absent."""
     if header is None:
         return None
@@ -28,35 +28,35 @@ def _moment(header: str | None) -> datetime | None:
     return parsed.replace(tzinfo=UTC) if parsed.tzinfo is None else parsed
 
 
-def moment_of(changed_us: int) -> datetime:
+def to_datetime(changed_us: int) -> datetime:
     """Convert a timestamp to a datetime with the one-second precision of HTTP dates."""
     return datetime.fromtimestamp(changed_us // 1_000_000, UTC)
 
 
 def headers(tag: str, changed_us: int) -> Headers:
     """Return the ETag and Last-Modified response headers."""
-    changed = format_datetime(moment_of(changed_us), usegmt=True)
+    changed = format_datetime(to_datetime(changed_us), usegmt=True)
     return (("ETag", f'"{tag}"'), ("Last-Modified", changed))
 
 
 def check(request: Request, tag: str, changed_us: int) -> None:
     """Raise Fault 412 if a precondition fails, or 304 if a reader is up to date."""
-    changed = moment_of(changed_us)
+    changed = to_datetime(changed_us)
     is_read = request.method in {"GET", "HEAD"}
     if_match, if_none_match = (
-        _tags(request.header(name)) for name in ("if-match", "if-none-match")
+        _parse_etags(request.header(name)) for name in ("if-match", "if-none-match")
     )
     if if_match is not None:
         if not if_match & {tag, "*"}:
             raise Fault(412, "The resource has changed.")
     else:
-        before = _moment(request.header("if-unmodified-since"))
+        before = _parse_http_date(request.header("if-unmodified-since"))
         if before is not None and before < changed:
             raise Fault(412, "The resource has changed.")
     if if_none_match is not None:
         if if_none_match & {tag, "*"}:
             raise Fault(304 if is_read else 412, "The resource has not changed.")
     elif is_read:
-        since = _moment(request.header("if-modified-since"))
+        since = _parse_http_date(request.header("if-modified-since"))
         if since is not None and since >= changed:
             raise Fault(304, "The resource has not changed.")

@@ -51,8 +51,8 @@ def visible(
 ) -> sa.ColumnElement[bool]:
     """Return the SQL condition for the rows that policy lets the caller list.
 
-    `project_of_resource` selects rows that belong to the caller's project, and `target_key` is the key
-    under which the rule sees that resource.
+    `project_of_resource` selects rows that belong to the caller's project, and `target_key` is the
+    key under which the rule sees that resource.
 
     Raises:
         Fault: 403 if no row can be visible.

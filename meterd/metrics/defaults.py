@@ -7,7 +7,7 @@ from typing import Any
 from core.sql import rows
 from core.sql.rows import Row
 from meterd.metrics.archive_policy import DEFAULT_METHODS
-from meterd.metrics.attributes import Spec, specs_of
+from meterd.metrics.attributes import Spec, parse_specs
 from meterd.metrics.resource_types import GENERIC
 from meterd.metrics.times import SECOND_NS
 from meterd.service import Service
@@ -36,31 +36,31 @@ def _required_strings(*names: str) -> dict[str, Any]:
     return {name: {"type": "string", "max_length": 255} for name in names}
 
 
-def _text(*names: str) -> dict[str, Any]:
+def _optional_strings(*names: str) -> dict[str, Any]:
     return {name: {"type": "string", "max_length": 255, "required": False} for name in names}
 
 
-def _other(kind: str, *names: str) -> dict[str, Any]:
+def _optional(kind: str, *names: str) -> dict[str, Any]:
     return {name: {"type": kind, "required": False} for name in names}
 
 
 PART_OF_SERVER = {**_required_strings("name"), "instance_id": {"type": "uuid"}}
-ON_HOST = {**_required_strings("host_name"), **_text("device_name")}
+ON_HOST = {**_required_strings("host_name"), **_optional_strings("device_name")}
 TYPES: dict[str, dict[str, Any]] = {
     GENERIC: {},
-    "image": {**_required_strings("name"), **_text("container_format", "disk_format")},
+    "image": {**_required_strings("name"), **_optional_strings("container_format", "disk_format")},
     "instance": {
         **_required_strings("flavor_id", "display_name", "flavor_name"),
-        **_text("image_ref", "host", "server_group", "availability_zone"),
-        **_other("datetime", "launched_at", "created_at", "deleted_at"),
+        **_optional_strings("image_ref", "host", "server_group", "availability_zone"),
+        **_optional("datetime", "launched_at", "created_at", "deleted_at"),
     },
     "instance_disk": PART_OF_SERVER,
     "instance_network_interface": PART_OF_SERVER,
     "volume": {
-        **_text("display_name", "volume_type", "volume_type_id"),
-        **_other("uuid", "image_id", "instance_id"),
+        **_optional_strings("display_name", "volume_type", "volume_type_id"),
+        **_optional("uuid", "image_id", "instance_id"),
     },
-    "swift_account": _text("storage_policy"),
+    "swift_account": _optional_strings("storage_policy"),
     **{name: {} for name in ("ceph_account", "network", "identity", "ipmi", "stack")},
     "host": _required_strings("host_name"),
     "host_network_interface": ON_HOST,
@@ -68,20 +68,20 @@ TYPES: dict[str, dict[str, Any]] = {
     "nova_compute": _required_strings("host_name"),
     "manila_share": {
         **_required_strings("host", "status"),
-        **_text("name", "protocol", "availability_zone"),
+        **_optional_strings("name", "protocol", "availability_zone"),
     },
     "volume_provider": {},
     "volume_provider_pool": _required_strings("provider"),
     "ipmi_sensor": _required_strings("node"),
-    "loadbalancer": _text("name", "availability_zone", "vip_address", "provider"),
-    "dns_zone": _text("zone_name", "email", "zone_type", "pool_id"),
-    "volume_service": _text("host", "binary", "zone", "status"),
+    "loadbalancer": _optional_strings("name", "availability_zone", "vip_address", "provider"),
+    "dns_zone": _optional_strings("zone_name", "email", "zone_type", "pool_id"),
+    "volume_service": _optional_strings("host", "binary", "zone", "status"),
 }
 
 
 def attributes_of(name: str) -> dict[str, Spec]:
     """Return the complete attribute specifications of a built-in resource type."""
-    return specs_of(TYPES[name])
+    return parse_specs(TYPES[name])
 
 
 def policy_rows() -> list[Row]:
@@ -97,7 +97,7 @@ def policy_rows() -> list[Row]:
     ]
 
 
-async def fill(service: Service) -> None:
+async def insert_defaults(service: Service) -> None:
     """Insert the defaults in a new cloud.
 
     Defaults that an operator has deleted are not restored.

@@ -10,7 +10,7 @@ from meterd.metrics.archive_policy import METHODS
 from meterd.metrics.arguments import flag
 
 GNOCCHI_VERSION = "4.7.1"  # Gnocchi version reported to clients. Ceilometer requires 4.2 or later.
-PARTS = (
+COLLECTIONS = (
     *("aggregates", "aggregation", "archive_policy", "archive_policy_rule", "batch"),
     *("capabilities", "metric", "resource", "resource_type", "search", "status"),
 )
@@ -39,7 +39,7 @@ async def versions(call: ApiRequest) -> dict[str, Any]:
 async def parts(call: ApiRequest) -> dict[str, Any]:
     """Return links to the API's collections."""
     links = [{"rel": "self", "href": call.url("v1")}]
-    links += [{"rel": name, "href": call.url("v1", name)} for name in PARTS]
+    links += [{"rel": name, "href": call.url("v1", name)} for name in COLLECTIONS]
     return {"version": "1.0", "links": links}
 
 

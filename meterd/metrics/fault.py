@@ -67,7 +67,7 @@ def error_response(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
 
 
-def page_of(response: Response) -> Response:
+def to_html_response(response: Response) -> Response:
     """Convert a JSON error response to an HTML page."""
     assert isinstance(response.body, bytes)
     error_body = msgspec.json.decode(response.body)

@@ -37,7 +37,7 @@ Token = tuple[str, str]
 END: Token = ("end", "end of text")
 
 
-def tokens_of(text: str) -> list[Token]:
+def tokenize(text: str) -> list[Token]:
     """Split a filter string into (kind, text) tokens, or raise Fault 400."""
     if len(text) > CHARS_MAX:
         raise MetricFault(400, f"Invalid filter: more than {CHARS_MAX} characters")
@@ -52,7 +52,7 @@ def tokens_of(text: str) -> list[Token]:
     return tokens
 
 
-class _Reader:
+class _Parser:
     """Single-pass recursive descent parser over the tokens."""
 
     def __init__(self, tokens: list[Token]) -> None:
@@ -128,9 +128,9 @@ class _Reader:
         return CONSTANTS.get(text, text) if kind == "word" else text
 
 
-def tree_of(text: str) -> Any:
+def parse_filter(text: str) -> Any:
     """Parse a filter string into a search tree, or raise Fault 400."""
-    parser = _Reader(tokens_of(text))
+    parser = _Parser(tokenize(text))
     tree = parser.disjunction(0)
     if parser.peek() is not END:
         parser.fail("end of text")

@@ -18,17 +18,17 @@ from core.sql.rows import Row
 from meterd.metrics import arguments, metrics, reading, resources, selection
 from meterd.metrics.aggregate_routes import BODY_BYTES_MAX, group_of
 from meterd.metrics.fault import MetricFault
-from meterd.metrics.operations import ACROSS
-from meterd.metrics.reading import ReferencedMetric, job_of, require_result
+from meterd.metrics.operations import CROSS_METRIC_METHODS
+from meterd.metrics.reading import ReferencedMetric, build_job, require_result
 from meterd.metrics.resource_routes import filter_of
 from meterd.metrics.resource_types import require_type
 from meterd.metrics.selection import SelectedMetrics
-from meterd.metrics.times import seconds_of, span_ns
-from meterd.metrics.validators import body_of, identifier, listed
+from meterd.metrics.times import parse_timespan, seconds_of
+from meterd.metrics.validators import body_of, identifier, list_of
 from meterd.metrics.value_query import validate_query
 from meterd.service import Service
 
-IDS = listed(identifier, most=selection.METRICS_MAX)
+IDS = list_of(identifier, most=selection.METRICS_MAX)
 
 
 class LegacyAggregation:
@@ -43,19 +43,19 @@ class LegacyAggregation:
         large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
         of_type = f"{prefix}/resource/{{type}}/metric/{{name}}"
         return [
-            Route("GET", f"{prefix}/metric", "get metric", self.across),
-            large("POST", f"{prefix}/metric", "get metric", self.across),
-            large("POST", of_type, "search resource", self.across_resources),
+            Route("GET", f"{prefix}/metric", "get metric", self.aggregate_by_ids),
+            large("POST", f"{prefix}/metric", "get metric", self.aggregate_by_ids),
+            large("POST", of_type, "search resource", self.aggregate_by_resources),
             large("POST", "/v1/search/metric", "search metric", self.search),
         ]
 
-    async def across(self, call: ApiRequest) -> Any:
+    async def aggregate_by_ids(self, call: ApiRequest) -> Any:
         """Aggregate the measures of metrics, given by ID, into one series."""
         raw_ids = (
             arguments.get_all(call, "metric") if call.request.method == "GET" else body_of(call)
         )
         selected = await self._load_metrics(call, raw_ids)
-        return await self._across(call, selected, list(selected.metrics.values()))
+        return await self._aggregate(call, selected, list(selected.metrics.values()))
 
     async def _load_metrics(self, call: ApiRequest, raw_ids: Any) -> SelectedMetrics:
         """Return metrics by their IDs, or raise Fault 400, 403 or 404."""
@@ -67,7 +67,7 @@ class LegacyAggregation:
         call.allowed = True
         return selected
 
-    async def across_resources(self, call: ApiRequest) -> Any:
+    async def aggregate_by_resources(self, call: ApiRequest) -> Any:
         """Aggregate a named metric across the matching resources, optionally by group."""
         groups = sorted(set(arguments.get_all(call, "groupby")))
         async with self._database.read() as db:
@@ -106,13 +106,13 @@ class LegacyAggregation:
                 if member["id"] in metric_of_resource
             ]
             bodies.append(
-                {"group": group, "measures": await self._across(call, selected, group_metrics)}
+                {"group": group, "measures": await self._aggregate(call, selected, group_metrics)}
             )
         if groups:
             return bodies
         return bodies[0]["measures"] if bodies else []
 
-    async def _across(
+    async def _aggregate(
         self, call: ApiRequest, selected: SelectedMetrics, metric_rows: Sequence[Row]
     ) -> Any:
         """Combine the measures of several metrics into one series."""
@@ -134,8 +134,10 @@ class LegacyAggregation:
             has_method = method in selected.policy_of(row)["aggregation_methods"]
             if not steps or not has_method:
                 raise reading.no_aggregation(row["id"], method, options.granularity or steps[0])
-        if reaggregation not in ACROSS:
-            raise MetricFault(400, f"'{reaggregation[:80]}' cannot be used to aggregate across metrics")
+        if reaggregation not in CROSS_METRIC_METHODS:
+            raise MetricFault(
+                400, f"'{reaggregation[:80]}' cannot be used to aggregate across metrics"
+            )
         referenced = [
             ReferencedMetric(row, selected.policy_of(row), method, (row["id"], method))
             for row in metric_rows
@@ -144,7 +146,7 @@ class LegacyAggregation:
         inner: list[Any] = ["metric", *([row["id"], method] for row in metric_rows)]
         if resample is not None:
             inner = ["resample", method, resample, inner]
-        job = job_of(referenced, ["aggregate", reaggregation, inner], options)
+        job = build_job(referenced, ["aggregate", reaggregation, inner], options)
         (result,) = await self._service.measures.calculate("metric.aggregates", [job])
         return msgspec.Raw(require_result(result)["aggregated"])
 
@@ -171,7 +173,7 @@ class LegacyAggregation:
                     detail = {"granularity": seconds_of(step), "aggregation_method": method}
                     description = {"cause": "Aggregation does not exist", "detail": detail}
                     raise MetricFault(400, description)
-            metric_query = reading.metric_of(row, policy, method, None)
+            metric_query = reading.build_metric_query(row, policy, method, None)
             metric_queries.append(
                 metric_query
                 | {"spans": {step: spans_by_step[step] for step in steps or spans_by_step}}
@@ -183,6 +185,6 @@ class LegacyAggregation:
 
 def _step(raw: str) -> int:
     try:
-        return span_ns(raw)
+        return parse_timespan(raw)
     except ValueError as error:
         raise MetricFault(400, str(error)) from None

@@ -11,7 +11,7 @@ from core.sql.rows import Row
 from meterd.contract import Incoming
 from meterd.metrics import archive_policy
 from meterd.metrics.fault import invalid_value
-from meterd.metrics.times import instants_ns
+from meterd.metrics.times import parse_timestamps
 from meterd.metrics.validators import Path
 from meterd.service import Service
 
@@ -34,14 +34,14 @@ def _value(raw: Any) -> float:
     return number
 
 
-class Reader:
+class MeasuresParser:
     """Parser of one request's measures that enforces the total limit."""
 
     def __init__(self, now_ns: int) -> None:
         self._now_ns = now_ns
         self._count = 0
 
-    async def points(self, measures: Any, path: Path = ()) -> Points:
+    async def parse(self, measures: Any, path: Path = ()) -> Points:
         """Parse one metric's `[{"timestamp", "value"}, …]`, or raise Fault 400."""
         if not isinstance(measures, list):
             raise invalid_value("unexpected measures format", path)
@@ -61,7 +61,7 @@ class Reader:
         except (KeyError, TypeError):
             raise invalid_value("unexpected measures format", path) from None
         try:
-            parsed.timestamps.extend(instants_ns(timestamps, self._now_ns))
+            parsed.timestamps.extend(parse_timestamps(timestamps, self._now_ns))
         except ValueError as error:
             raise invalid_value(f"unexpected timestamp '{error}'", path) from None
         try:

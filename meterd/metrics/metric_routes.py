@@ -14,16 +14,16 @@ from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import creator, measures, metrics, paging, quota, reading, resources
 from meterd.metrics.fault import MetricFault
-from meterd.metrics.paging import next_link, page_of
-from meterd.metrics.resource_id import id_by
+from meterd.metrics.paging import next_link, parse_page
+from meterd.metrics.resource_id import id_validator
 from meterd.metrics.validators import body_of, fields, uuid_text
 from meterd.service import Service
 
 METRICS = tables.metric
 RESOURCES = tables.resource
 
-TOP = "/v1/metric"
-ONE = f"{TOP}/{{metric_id}}"
+COLLECTION_PATH = "/v1/metric"
+ITEM_PATH = f"{COLLECTION_PATH}/{{metric_id}}"
 RESOURCE_METRICS_PATH = "/v1/resource/{type}/{id}/metric"
 NAMED_METRIC_PATH = f"{RESOURCE_METRICS_PATH}/{{name}}"
 FILTERS = ("id", "name", "unit", "archive_policy_name", "resource_id")
@@ -38,14 +38,14 @@ class Metrics:
 
     def routes(self) -> list[Route]:
         all_routes = [
-            Route("GET", TOP, "list metric", self.index),
-            Route("POST", TOP, "create metric", self.create, 201),
+            Route("GET", COLLECTION_PATH, "list metric", self.index),
+            Route("POST", COLLECTION_PATH, "create metric", self.create, 201),
             Route("GET", RESOURCE_METRICS_PATH, "get resource", self.list_for_resource),
             Route(
                 "POST", RESOURCE_METRICS_PATH, "update resource", self.add, body_bytes_max=1 << 20
             ),
         ]
-        for metric_path in (ONE, NAMED_METRIC_PATH):
+        for metric_path in (ITEM_PATH, NAMED_METRIC_PATH):
             all_routes += [
                 Route("GET", metric_path, "get metric", self.show),
                 Route("DELETE", metric_path, "delete metric", self.delete, 204),
@@ -68,7 +68,7 @@ class Metrics:
             condition = METRICS.c.id == uuid_text(metric_id)
             missing = metrics.no_such_metric(metric_id)
         else:
-            _, resource = await resources.addressed(db, call)
+            _, resource = await resources.load_from_path(db, call)
             name = call.variables["name"]
             condition = (METRICS.c.resource_id == resource["id"]) & (METRICS.c.name == name)
             missing = metrics.no_such_metric(name)
@@ -82,7 +82,7 @@ class Metrics:
 
     async def index(self, call: ApiRequest) -> ApiResponse:
         """List the metrics visible to the caller."""
-        page = page_of(call, "id:asc")
+        page = parse_page(call, "id:asc")
         project = call.identity.project_id
         project_resources = sa.select(RESOURCES.c.id).where(
             RESOURCES.c.project_id == project, resources.CURRENT
@@ -123,7 +123,7 @@ class Metrics:
                 raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}")
             return METRICS.c[name]
 
-        keys = paging.keys_of(page.sorts, ("id",), column_of)
+        keys = paging.parse_sort_keys(page.sorts, ("id",), column_of)
         if page.marker is not None:
             values = sa.select(*(key.column.label(f"k{at}") for at, key in enumerate(keys)))
             match = values.where(METRICS.c.id == page.marker, *conditions)
@@ -140,7 +140,7 @@ class Metrics:
         caller = creator.creator_of(call.identity)
         validators = {
             "name": metrics.metric_name,
-            "resource_id": id_by(caller),
+            "resource_id": id_validator(caller),
             **metrics.DEFINITION,
         }
         body = fields(validators)(body_of(call), ())
@@ -158,10 +158,10 @@ class Metrics:
                 if resource is None:
                     raise resources.no_such_resource(owner)
                 call.allow("update resource", resources.policy_target(resource))
-            made_by = creator.creator_columns(call.identity)
+            created_by = creator.creator_columns(call.identity)
             try:
                 (row,) = await metrics.create(
-                    self._service, db, made_by, [metrics.NewMetric(name, owner, body)]
+                    self._service, db, created_by, [metrics.NewMetric(name, owner, body)]
                 )
             except MetricFault as fault:
                 if fault.status != 409:
@@ -200,18 +200,18 @@ class Metrics:
     async def list_for_resource(self, call: ApiRequest) -> list[dict[str, Any]]:
         """List a resource's metrics."""
         async with self._database.read() as db:
-            _, resource = await resources.addressed(db, call)
+            _, resource = await resources.load_from_path(db, call)
             call.allow(None, resources.policy_target(resource))
             return await self._render_resource_metrics(db, resource)
 
     async def add(self, call: ApiRequest) -> list[dict[str, Any]]:
         """Add metrics to a resource."""
         async with self._database.read() as db:
-            _, resource = await resources.addressed(db, call)
+            _, resource = await resources.load_from_path(db, call)
             call.allow(None, resources.policy_target(resource))
         new_metrics = metrics.BY_NAME(body_of(call), ())
         async with self._database.write() as db:
-            _, resource = await resources.addressed(db, call)
+            _, resource = await resources.load_from_path(db, call)
             call.allow(None, resources.policy_target(resource))
             await quota.check(db, call)
             await metrics.attach(self._service, db, resource, new_metrics)
@@ -222,8 +222,8 @@ class Metrics:
         async with self._database.read() as db:
             row, _ = await self._load_addressed(db, call)
             policies = await metrics.policies_of(db, [row])
-        parser = measures.Reader(self._service.now_us() * 1000)
-        points = await parser.points(body_of(call))
+        parser = measures.MeasuresParser(self._service.now_us() * 1000)
+        points = await parser.parse(body_of(call))
         await measures.store_points(self._service, {row["id"]: row}, policies, {row["id"]: points})
 
     async def get_measures(self, call: ApiRequest) -> bytes:

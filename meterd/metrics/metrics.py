@@ -80,7 +80,7 @@ class NewMetric(NamedTuple):
 
 
 async def create(
-    service: Service, db: Connection, made_by: Row, specs: Sequence[NewMetric]
+    service: Service, db: Connection, created_by: Row, specs: Sequence[NewMetric]
 ) -> list[Row]:
     """Create metrics and return their rows.
 
@@ -110,7 +110,7 @@ async def create(
         if (spec.resource_id, spec.name) in used_names:
             raise duplicate_name(spec.name or "")
         row = {
-            **made_by,
+            **created_by,
             "id": service.new_id(),
             "archive_policy_name": policy,
             "resource_id": spec.resource_id,
@@ -134,17 +134,17 @@ async def attach(
 
     Each is a new metric, or an existing one with the same creator as the resource.
     """
-    made_by = {name: resource[name] for name in ("creator_user_id", "creator_project_id")}
+    created_by = {name: resource[name] for name in ("creator_user_id", "creator_project_id")}
     new = [
         NewMetric(name, resource["id"], definition)
         for name, definition in specs.items()
         if isinstance(definition, dict)
     ]
-    await create(service, db, made_by, new)
+    await create(service, db, created_by, new)
     for name, spec in specs.items():
         if isinstance(spec, dict):
             continue
-        match = [METRICS.c[column] == value for column, value in made_by.items()]
+        match = [METRICS.c[column] == value for column, value in created_by.items()]
         row = await rows.fetch_one(db, sa.select(METRICS).where(METRICS.c.id == spec, *match))
         if row is None:
             raise no_such_metric(spec, 400)

@@ -18,7 +18,7 @@ METRICS_MAX = 2000
 CHARS_MAX = 100_000
 WINDOW_MAX = 1_000_000
 PLAIN = ("mean", "median", "std", "min", "max", "sum", "var", "count")
-ACROSS = frozenset({*PLAIN, *(f"rate:{method}" for method in PLAIN)})
+CROSS_METRIC_METHODS = frozenset({*PLAIN, *(f"rate:{method}" for method in PLAIN)})
 BINARY = frozenset(
     {
         *("=", "==", "eq", "<", "lt", ">", "gt", "<=", "≤", "le", ">=", "≥", "ge", "!=", "≠", "ne"),
@@ -48,7 +48,7 @@ UNARY = frozenset(
         *("rateofchange", "rateofchangesec"),
     }
 )
-WORD = re.compile(r"\s*(?:([()])|\"([^\"]*)\"|'([^']*)'|([^\s()\"']+))")
+TOKEN = re.compile(r"\s*(?:([()])|\"([^\"]*)\"|'([^']*)'|([^\s()\"']+))")
 Reference = tuple[str, str]  # A metric ID or name pattern, and the aggregation method.
 
 
@@ -58,19 +58,21 @@ def unparsable(detail: str) -> MetricFault:
     return MetricFault(400, {"cause": "Invalid operations", "reason": reason, "detail": detail})
 
 
-def lists_of(text: str) -> list[Any]:
+def parse_s_expression(text: str) -> list[Any]:
     """Parse a parenthesised string into nested lists, or raise Fault 400.
 
     As in Gnocchi, extra closing parentheses at the end are ignored.
     """
     text = text.rstrip()
-    text = text[: len(text) - max(0, min(text.count(")") - text.count("("), _closing(text)))]
+    text = text[
+        : len(text) - max(0, min(text.count(")") - text.count("("), _count_trailing_parens(text)))
+    ]
     if len(text) > CHARS_MAX:
         raise unparsable(f"more than {CHARS_MAX} characters")
     top: list[Any] = []
     open_lists, at, end = [top], 0, len(text.rstrip())
     while at < end:
-        token = WORD.match(text, at)
+        token = TOKEN.match(text, at)
         if token is None:
             raise unparsable(f"Unexpected character (at char {at})")
         if token[1] == "(":
@@ -90,12 +92,12 @@ def lists_of(text: str) -> list[Any]:
     return tree
 
 
-def _closing(text: str) -> int:
+def _count_trailing_parens(text: str) -> int:
     """Return the number of closing parentheses at the end of the string."""
     return len(text) - len(text.rstrip(")"))
 
 
-class Reader:
+class OperationsParser:
     """Validator of one operation tree that collects its metric references."""
 
     def __init__(self) -> None:
@@ -104,7 +106,7 @@ class Reader:
 
     def operations(self, value: Any, path: Path = ()) -> list[Any]:
         """Validate and return an operation tree, or raise Fault 400."""
-        tree = lists_of(value) if isinstance(value, str) else value
+        tree = parse_s_expression(value) if isinstance(value, str) else value
         if not isinstance(tree, list):
             raise invalid_value(f"Expected a tuple/list, got a {type(tree)}", path)
         validated = self._node(tree, path, 0)
@@ -144,7 +146,7 @@ class Reader:
         if name not in counts or name == "clip":
             return [name, *(self._inner(operand, path, depth) for operand in rest)]
         method, *arguments, inner = rest
-        if not isinstance(method, str) or method not in ACROSS:
+        if not isinstance(method, str) or method not in CROSS_METRIC_METHODS:
             raise invalid_operation
         try:
             parsed_arguments = [

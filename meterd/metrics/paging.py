@@ -47,7 +47,7 @@ class Key(NamedTuple):
         beyond = self.column < value if self.descending else self.column > value
         return sa.or_(beyond, self.column.is_(None)) if self.nulls_last else beyond
 
-    def same(self, value: Any) -> Column:
+    def equals(self, value: Any) -> Column:
         """Return the condition for rows that have this value."""
         return self.column.is_(None) if value is None else self.column == value
 
@@ -65,7 +65,7 @@ def invalid(reason: str) -> MetricFault:
     return MetricFault(400, f"Invalid pagination: `{reason}'")
 
 
-def page_of(call: ApiRequest, *default: str) -> Page:
+def parse_page(call: ApiRequest, *default: str) -> Page:
     """Parse pagination parameters, or raise Fault 400. `default` is the default sort."""
     raw = call.query.get("limit")
     limit = LIMIT_MAX
@@ -78,7 +78,7 @@ def page_of(call: ApiRequest, *default: str) -> Page:
     return Page(limit, call.query.get("marker"), sorts or list(default))
 
 
-def keys_of(
+def parse_sort_keys(
     sorts: Sequence[str], unique: Sequence[str], column_of: Callable[[str], Column]
 ) -> list[Key]:
     """Parse sort keys, appending `unique` columns as tie-breakers; or raise Fault 400."""
@@ -100,7 +100,7 @@ def after_marker(keys: Sequence[Key], marker: Sequence[Any]) -> Column:
     """Return the condition for rows that sort after the marker's values."""
     alternatives = [
         sa.and_(
-            *(k.same(v) for k, v in zip(keys[:at], marker, strict=False)),
+            *(k.equals(v) for k, v in zip(keys[:at], marker, strict=False)),
             keys[at].after(marker[at]),
         )
         for at in range(len(keys))

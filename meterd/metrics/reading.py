@@ -91,7 +91,9 @@ def no_aggregation(metric_id: str, method: str, granularity: int) -> MetricFault
     return MetricFault(404, f"{subject} does not exist")
 
 
-def metric_of(metric: Row, policy: Row, method: str, granularity: int | None) -> dict[str, Any]:
+def build_metric_query(
+    metric: Row, policy: Row, method: str, granularity: int | None
+) -> dict[str, Any]:
     """Return one metric's daemon query; raise Fault 404 for a missing method or step."""
     if method not in policy["aggregation_methods"]:
         detail = {"metric": metric["id"], "aggregation_method": method}
@@ -110,7 +112,7 @@ async def metric_measures(service: Service, call: ApiRequest, metric: Row, polic
     arguments.flag(call, "refresh")
     method = call.query.get("aggregation") or "mean"
     request = {
-        "metric": metric_of(metric, policy, method, options.granularity),
+        "metric": build_metric_query(metric, policy, method, options.granularity),
         "start": options.start,
         "stop": options.stop,
         "resample": resample,
@@ -125,7 +127,7 @@ def incompatible_metrics(reason: str, keys: Sequence[Any]) -> MetricFault:
     return MetricFault(400, {"cause": cause, "reason": reason, "detail": list(keys)})
 
 
-def job_of(
+def build_job(
     referenced: Sequence[ReferencedMetric], operations: Any, options: MeasuresQuery
 ) -> dict[str, Any]:
     """Build a daemon job for the requested granularity, or for all common ones.

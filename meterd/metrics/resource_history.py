@@ -31,7 +31,7 @@ def condition(options: MeasuresQuery) -> sa.ColumnElement[bool]:
     return sa.and_(RESOURCES.c.revision_start_us < options.stop // 1000, still_current)
 
 
-def grouped(
+def group_intervals(
     revision_rows: Sequence[Row],
     revision_views: Sequence[Row],
     names: Sequence[str],

@@ -28,7 +28,7 @@ def resource_id(value: str, creator: str) -> str:
         raise ValueError("resource id is not a valid Unicode string") from None
 
 
-def id_by(creator: str) -> Check:
+def id_validator(creator: str) -> Check:
     """Return a validator that resolves resource IDs on behalf of a creator."""
 
     def check(value: Any, path: Path = ()) -> str:

@@ -18,8 +18,8 @@ from meterd.metrics import conditions, filter_parser, metrics, quota, resources
 from meterd.metrics.arguments import flag
 from meterd.metrics.creator import creator_columns, creator_of, visible
 from meterd.metrics.fault import MetricFault
-from meterd.metrics.paging import next_link, page_of
-from meterd.metrics.resource_id import id_by
+from meterd.metrics.paging import next_link, parse_page
+from meterd.metrics.resource_id import id_validator
 from meterd.metrics.resource_types import require_type
 from meterd.metrics.search import Search
 from meterd.metrics.validators import body_of
@@ -27,21 +27,21 @@ from meterd.service import Service
 
 RESOURCES = tables.resource
 
-TOP = "/v1/resource/{type}"
-ONE = f"{TOP}/{{id}}"
+COLLECTION_PATH = "/v1/resource/{type}"
+ITEM_PATH = f"{COLLECTION_PATH}/{{id}}"
 BODY_BYTES_MAX = 1 << 20
 DELETE_BATCH_SIZE = 200
 FIELDS_MAX = 100
 
 
-def tag_of(row: Row) -> str:
+def etag_of(row: Row) -> str:
     """Return a resource's ETag."""
     return hashlib.sha256(f"{row['id']}@{row['revision_start_us']}".encode()).hexdigest()[:40]
 
 
 def headers_of(row: Row) -> conditions.Headers:
     """Return the ETag and Last-Modified headers for a resource."""
-    return conditions.headers(tag_of(row), row["revision_start_us"])
+    return conditions.headers(etag_of(row), row["revision_start_us"])
 
 
 def filter_of(call: ApiRequest) -> Any:
@@ -53,7 +53,7 @@ def filter_of(call: ApiRequest) -> Any:
     if call.raw:
         return body_of(call)
     line = call.query.get("filter")
-    return filter_parser.tree_of(line) if line else None
+    return filter_parser.parse_filter(line) if line else None
 
 
 def allow_project(call: ApiRequest, project_id: str | None, resource_type: Row) -> None:
@@ -76,14 +76,14 @@ class Resources:
         large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
         search_path = "/v1/search/resource/{type}"
         return [
-            Route("GET", TOP, "list resource", self.index),
-            large("POST", TOP, "create resource", self.create, 201),
-            large("DELETE", TOP, "delete resources", self.delete_matching),
+            Route("GET", COLLECTION_PATH, "list resource", self.index),
+            large("POST", COLLECTION_PATH, "create resource", self.create, 201),
+            large("DELETE", COLLECTION_PATH, "delete resources", self.delete_matching),
             large("POST", search_path, "search resource", self.search),
-            Route("GET", ONE, "get resource", self.show),
-            large("PATCH", ONE, "update resource", self.update),
-            Route("DELETE", ONE, "delete resource", self.delete, 204),
-            Route("GET", f"{ONE}/history", "get resource", self.history),
+            Route("GET", ITEM_PATH, "get resource", self.show),
+            large("PATCH", ITEM_PATH, "update resource", self.update),
+            Route("DELETE", ITEM_PATH, "delete resource", self.delete, 204),
+            Route("GET", f"{ITEM_PATH}/history", "get resource", self.history),
         ]
 
     def _now_ns(self) -> int:
@@ -91,16 +91,16 @@ class Resources:
 
     async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the type and the resource in the path, after checking policy."""
-        resource_type, resource_row = await resources.addressed(db, call)
+        resource_type, resource_row = await resources.load_from_path(db, call)
         call.allow(None, resources.policy_target(resource_row))
         return resource_type, resource_row
 
-    async def _listed(
+    async def _list_page(
         self, call: ApiRequest, tree: Any, *, history_of: str | None = None
     ) -> ApiResponse:
         """Return a page of a type's visible resources, or of one resource's history."""
         history = history_of is not None or flag(call, "history")
-        details, page = flag(call, "details"), page_of(call, *resources.SORTS)
+        details, page = flag(call, "details"), parse_page(call, *resources.SORTS)
         only = [value for name, value in call.query.fields if name == "attrs"]
         async with self._service.searches.read(self._database) as db:
             resource_type = await require_type(db, call.variables["type"])
@@ -112,7 +112,9 @@ class Resources:
             condition = sa.and_(is_visible, resources.of_type(resource_type))
             if tree is not None:
                 condition = sa.and_(condition, Search(field_of).condition(tree))
-            resource_rows = await resources.listed(db, field_of, condition, page, history=history)
+            resource_rows = await resources.list_page(
+                db, field_of, condition, page, history=history
+            )
             body = await resources.render_resources(
                 db, resource_type, resource_rows, details=details, only=only
             )
@@ -123,24 +125,24 @@ class Resources:
 
     async def index(self, call: ApiRequest) -> ApiResponse:
         """List the resources of a type."""
-        return await self._listed(call, None)
+        return await self._list_page(call, None)
 
     async def search(self, call: ApiRequest) -> ApiResponse:
         """List the resources that match a search query."""
-        return await self._listed(call, filter_of(call))
+        return await self._list_page(call, filter_of(call))
 
     async def history(self, call: ApiRequest) -> ApiResponse:
         """List the revisions of a resource that are visible to the caller."""
         async with self._database.read() as db:
             _, row = await self._load_addressed(db, call)
-        return await self._listed(call, None, history_of=row["id"])
+        return await self._list_page(call, None, history_of=row["id"])
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a resource."""
         async with self._database.read() as db:
             resource_type = await require_type(db, call.variables["type"])
-        id_check = id_by(creator_of(call.identity))
-        values = resources.body_check(resource_type, self._now_ns(), id_check)(body_of(call))
+        id_check = id_validator(creator_of(call.identity))
+        values = resources.body_parser(resource_type, self._now_ns(), id_check)(body_of(call))
         allow_project(call, values.get("project_id"), resource_type)
         async with self._database.write() as db:
             await quota.check(db, call)
@@ -156,7 +158,7 @@ class Resources:
         """Return a resource with its metrics."""
         async with self._database.read() as db:
             resource_type, row = await self._load_addressed(db, call)
-            conditions.check(call.request, tag_of(row), row["revision_start_us"])
+            conditions.check(call.request, etag_of(row), row["revision_start_us"])
             (body,) = await resources.render_resources(db, resource_type, [row])
         return ApiResponse(body, headers=headers_of(row))
 
@@ -164,10 +166,10 @@ class Resources:
         """Update a resource, keeping the previous revision in its history."""
         async with self._database.read() as db:
             resource_type, _ = await self._load_addressed(db, call)
-        changes = resources.body_check(resource_type, self._now_ns())(body_of(call))
+        changes = resources.body_parser(resource_type, self._now_ns())(body_of(call))
         async with self._database.write() as db:
             resource_type, row = await self._load_addressed(db, call)
-            conditions.check(call.request, tag_of(row), row["revision_start_us"])
+            conditions.check(call.request, etag_of(row), row["revision_start_us"])
             await quota.check(db, call)
             is_moved = changes.get("project_id", row["project_id"]) != row["project_id"]
             if is_moved and row["creator_user_id"] == SERVICE.user_id:
@@ -184,7 +186,7 @@ class Resources:
         """Delete a resource with its history and metrics."""
         async with self._database.write() as db:
             _, row = await self._load_addressed(db, call)
-            conditions.check(call.request, tag_of(row), row["revision_start_us"])
+            conditions.check(call.request, etag_of(row), row["revision_start_us"])
             removed = await resources.delete(db, [row["id"]])
         await metrics.delete_points(self._service, removed)
 

@@ -15,21 +15,28 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd import tables
-from meterd.metrics.attributes import ATTRIBUTES_MAX, Spec, check_name, fill_of, spec_of, specs_of
+from meterd.metrics.attributes import (
+    ATTRIBUTES_MAX,
+    Spec,
+    check_name,
+    fill_of,
+    parse_spec,
+    parse_specs,
+)
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
-from meterd.metrics.validators import body_of, fields, listed, text
+from meterd.metrics.validators import body_of, fields, list_of, text
 from meterd.service import Service
 
 RESOURCES = tables.resource
 TYPES = tables.resource_type
 
-TOP = "/v1/resource_type"
-ONE = f"{TOP}/{{name}}"
+COLLECTION_PATH = "/v1/resource_type"
+ITEM_PATH = f"{COLLECTION_PATH}/{{name}}"
 GENERIC = "generic"
 PATCH_TYPE = "application/json-patch+json"
 ATTRIBUTE = "/attributes/"
 BATCH_SIZE = 200
-CREATE_BODY = fields({"name": text(255, 1), "attributes": specs_of}, ("name",))
+CREATE_BODY = fields({"name": text(255, 1), "attributes": parse_specs}, ("name",))
 
 
 def _operation(value: Any, path: tuple[Any, ...]) -> str:
@@ -45,12 +52,12 @@ def _attribute(value: Any, path: tuple[Any, ...]) -> str:
     return name
 
 
-CHANGES = listed(
+PATCH_BODY = list_of(
     fields(
         {
             "op": _operation,
             "path": _attribute,
-            "value": lambda value, path: spec_of(value, path, options=True),
+            "value": lambda value, path: parse_spec(value, path, options=True),
         },
         ("op", "path"),
     ),
@@ -71,7 +78,9 @@ async def require_type(db: Connection, name: str, status: int = 404) -> Row:
     return row
 
 
-def patched(row: Row, changes: list[dict[str, Any]], now_ns: int) -> tuple[dict[str, Spec], Row]:
+def apply_patch(
+    row: Row, changes: list[dict[str, Any]], now_ns: int
+) -> tuple[dict[str, Spec], Row]:
     """Apply patch operations to a type, and return its attributes and fill values.
 
     The fill values are for existing resources, in attributes that are new or changed.
@@ -103,7 +112,7 @@ def patched(row: Row, changes: list[dict[str, Any]], now_ns: int) -> tuple[dict[
     return specs, fills
 
 
-def filled(row: Row, fills: Row, old_attributes: Row) -> Row:
+def apply_fills(row: Row, fills: Row, old_attributes: Row) -> Row:
     """Return a resource's attributes with the fill values applied.
 
     A stored value for an attribute that the type lacked is left over from a removed attribute, and
@@ -127,12 +136,12 @@ class ResourceTypes:
 
     def routes(self) -> list[Route]:
         return [
-            Route("GET", TOP, "list resource type", self.index),
-            Route("POST", TOP, "create resource type", self.create, 201),
-            Route("GET", ONE, "get resource type", self.show),
-            Route("PATCH", ONE, "update resource type", self.update),
-            Route("DELETE", ONE, "delete resource type", self.delete, 204),
-            Route("GET", "/v1/resource", "list resource type", self.addresses),
+            Route("GET", COLLECTION_PATH, "list resource type", self.index),
+            Route("POST", COLLECTION_PATH, "create resource type", self.create, 201),
+            Route("GET", ITEM_PATH, "get resource type", self.show),
+            Route("PATCH", ITEM_PATH, "update resource type", self.update),
+            Route("DELETE", ITEM_PATH, "delete resource type", self.delete, 204),
+            Route("GET", "/v1/resource", "list resource type", self.collection_urls),
         ]
 
     async def _all(self) -> list[Row]:
@@ -144,7 +153,7 @@ class ResourceTypes:
         call.allow()
         return [render_resource_type(row) for row in await self._all()]
 
-    async def addresses(self, call: ApiRequest) -> dict[str, str]:
+    async def collection_urls(self, call: ApiRequest) -> dict[str, str]:
         """Return the URL of each type's resource collection."""
         call.allow()
         return {row["name"]: call.url("v1", "resource", row["name"]) for row in await self._all()}
@@ -178,11 +187,11 @@ class ResourceTypes:
         name = call.variables["name"]
         async with self._database.read() as db:
             row = await require_type(db, name)
-        changes = CHANGES(body_of(call, PATCH_TYPE), ())
+        changes = PATCH_BODY(body_of(call, PATCH_TYPE), ())
         if name == GENERIC:
             raise MetricFault(400, "Resource type generic cannot have custom attributes")
         started_us = self._service.now_us()
-        _, fills = patched(row, changes, started_us * 1000)
+        _, fills = apply_patch(row, changes, started_us * 1000)
         after: tuple[str, int] | None = ("", 0)
         while fills and after is not None:
             async with self._database.write() as db:
@@ -191,7 +200,7 @@ class ResourceTypes:
             current = await require_type(db, name)
             if current != row:
                 raise MetricFault(409, f"Resource type {name} was modified concurrently: try again")
-            specs, _ = patched(current, changes, started_us * 1000)
+            specs, _ = apply_patch(current, changes, started_us * 1000)
             if fills:
                 await self._fill(db, row, fills, since_us=started_us)
             await rows.update_where(db, TYPES, {"attributes": specs}, TYPES.c.name == name)
@@ -221,7 +230,7 @@ class ResourceTypes:
             statement = statement.where(RESOURCES.c.revision_start_us >= since_us)
         revision_rows = await rows.fetch_all(db, statement)
         for row in revision_rows:
-            values = filled(row, fills, kind["attributes"])
+            values = apply_fills(row, fills, kind["attributes"])
             if values != row["attributes"]:
                 this_revision = (
                     RESOURCES.c.id == row["id"],

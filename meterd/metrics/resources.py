@@ -16,10 +16,10 @@ from meterd.metrics import attributes, creator, metrics, paging
 from meterd.metrics.attributes import Spec
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.paging import Page
-from meterd.metrics.resource_id import id_by, resource_id
+from meterd.metrics.resource_id import id_validator, resource_id
 from meterd.metrics.resource_types import GENERIC, require_type
 from meterd.metrics.search import Field, FieldOf, as_number, as_text
-from meterd.metrics.times import instant_text
+from meterd.metrics.times import format_timestamp
 from meterd.metrics.validators import Check, Path, fields, identifier, optional, span, text
 from meterd.service import Service
 
@@ -27,13 +27,13 @@ RESOURCES = tables.resource
 TYPES = tables.resource_type
 
 CURRENT = RESOURCES.c.revision_end_us.is_(None)
-TIMES = {
+TIME_COLUMNS = {
     "started_at": "started_us",
     "ended_at": "ended_us",
     "revision_start": "revision_start_us",
     "revision_end": "revision_end_us",
 }
-TEXTS = ("type", "user_id", "project_id", "original_resource_id")
+STRING_COLUMNS = ("type", "user_id", "project_id", "original_resource_id")
 SORTS = ("revision_start:asc", "started_at:asc")
 COLUMNS = frozenset({"user_id", "project_id", "started_us", "ended_us", "attributes"})
 
@@ -50,7 +50,7 @@ def _attribute(spec: Spec, name: str, now_ns: int) -> Field:
     if kind == "datetime":
         return Field(sa.cast(json_value.as_string(), sa.BigInteger), attributes.instant(now_ns))
     if kind == "bool":
-        return Field(json_value.as_boolean(), attributes.check_of(spec, now_ns))
+        return Field(json_value.as_boolean(), attributes.validator_for(spec, now_ns))
     return Field(json_value.as_string(), identifier if kind == "uuid" else as_text, is_text=True)
 
 
@@ -60,12 +60,12 @@ def fields_of(kind: Row, caller: str, now_ns: int) -> FieldOf:
     `caller` is the creator string used to resolve resource IDs.
     """
     c = RESOURCES.c
-    common_fields = {name: Field(c[name], as_text, is_text=True) for name in TEXTS}
+    common_fields = {name: Field(c[name], as_text, is_text=True) for name in STRING_COLUMNS}
     common_fields |= {
-        name: Field(c[column], attributes.instant(now_ns)) for name, column in TIMES.items()
+        name: Field(c[column], attributes.instant(now_ns)) for name, column in TIME_COLUMNS.items()
     }
     common_fields |= {
-        "id": Field(c.id, id_by(caller)),
+        "id": Field(c.id, id_validator(caller)),
         "revision": Field(c.revision, as_number),
         "creator": Field(creator.column_of(RESOURCES), as_text, is_text=True),
         "created_by_user_id": Field(c.creator_user_id, as_text, is_text=True),
@@ -110,7 +110,7 @@ def no_such_resource(name: str) -> MetricFault:
     return MetricFault(404, f"Resource {name} does not exist")
 
 
-async def addressed(db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+async def load_from_path(db: Connection, call: ApiRequest) -> tuple[Row, Row]:
     """Return the type and resource in the path, or raise Fault 404. Policy is not checked here."""
     kind = await require_type(db, call.variables["type"])
     name = call.variables["id"]
@@ -130,7 +130,7 @@ def marker_of(row: Mapping[str, Any], *, history: bool) -> str:
     return f"{row['id']}@{revision}" if history else str(row["id"])
 
 
-async def listed(
+async def list_page(
     db: Connection,
     field_of: FieldOf,
     condition: sa.ColumnElement[bool],
@@ -147,7 +147,7 @@ async def listed(
             raise paging.invalid(f"Sort key supplied is invalid: {name[:80]}") from None
         return column
 
-    keys = paging.keys_of(page.sorts, ("id", "revision") if history else ("id",), column_of)
+    keys = paging.parse_sort_keys(page.sorts, ("id", "revision") if history else ("id",), column_of)
     conditions = [condition] if history else [condition, CURRENT]
     if page.marker is not None:
         name, _, revision = page.marker.partition("@")
@@ -181,11 +181,11 @@ def render_resource(
     """Render a resource, with its metrics if given. `only` restricts the attributes."""
     body = {
         **attributes.render_attributes(specs, row["attributes"]),
-        **{name: row[name] for name in ("id", *TEXTS)},
+        **{name: row[name] for name in ("id", *STRING_COLUMNS)},
         **creator.creator_fields(row),
         **{
-            name: None if row[column] is None else instant_text(row[column])
-            for name, column in TIMES.items()
+            name: None if row[column] is None else format_timestamp(row[column])
+            for name, column in TIME_COLUMNS.items()
         },
     }
     if metric_rows is not None:
@@ -230,7 +230,7 @@ def policy_target(row: Row) -> dict[str, Any]:
     }
 
 
-def body_check(kind: Row, now_ns: int, id_check: Check | None = None) -> Callable[[Any], Row]:
+def body_parser(kind: Row, now_ns: int, id_check: Check | None = None) -> Callable[[Any], Row]:
     """Return a parser that converts a resource body to columns and `metrics`.
 
     With `id_check`, the body creates a resource and must have all required attributes.
@@ -238,7 +238,7 @@ def body_check(kind: Row, now_ns: int, id_check: Check | None = None) -> Callabl
     specs: Mapping[str, Spec] = kind["attributes"]
     timestamp = attributes.instant(now_ns)
     validators: dict[str, Check] = {
-        **{name: attributes.check_of(spec, now_ns) for name, spec in specs.items()},
+        **{name: attributes.validator_for(spec, now_ns) for name, spec in specs.items()},
         "started_at": timestamp,
         "ended_at": optional(timestamp),
         "user_id": optional(text()),
@@ -256,7 +256,7 @@ def body_check(kind: Row, now_ns: int, id_check: Check | None = None) -> Callabl
         columns = {name: value for name, value in parsed.items() if name not in specs}
         for name in ("started_at", "ended_at"):
             if name in columns:
-                columns[TIMES[name]] = columns.pop(name)
+                columns[TIME_COLUMNS[name]] = columns.pop(name)
         columns["attributes"] = {name: parsed[name] for name in parsed if name in specs}
         return columns
 
@@ -269,7 +269,7 @@ def check_times(row: Row) -> None:
         raise MetricFault(400, "Start timestamp cannot be after end timestamp")
 
 
-async def create(service: Service, db: Connection, kind: Row, made_by: Row, values: Row) -> Row:
+async def create(service: Service, db: Connection, kind: Row, created_by: Row, values: Row) -> Row:
     """Create a resource with its metrics.
 
     Raises:
@@ -278,7 +278,7 @@ async def create(service: Service, db: Connection, kind: Row, made_by: Row, valu
     original, resource_id = values["id"]
     now_us = service.now_us()
     row = {
-        **made_by,
+        **created_by,
         "id": resource_id,
         "original_resource_id": original,
         "revision": 1,

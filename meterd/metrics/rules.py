@@ -14,7 +14,7 @@ from core.auth.policy import Rule
 ADMIN = "role:admin"
 SERVICE = "rule:admin_or_service"
 CREATOR_OR_ADMIN = "rule:admin_or_creator"
-CHANGE = "(role:member and rule:creator)"
+CREATOR_MEMBER = "(role:member and rule:creator)"
 READ_RESOURCE = f"{CREATOR_OR_ADMIN} or rule:resource_owner"
 READ_METRIC = f"{CREATOR_OR_ADMIN} or rule:metric_owner"
 PUBLIC_RULES = (
@@ -22,7 +22,7 @@ PUBLIC_RULES = (
     *("get archive policy", "list archive policy"),
     *("get archive policy rule", "list archive policy rule"),
 )
-ADMINS = (
+ADMIN_RULES = (
     *("get status", "delete resource type", "update archive policy", "delete archive policy"),
     *("create archive policy rule", "update archive policy rule", "delete archive policy rule"),
 )
@@ -36,7 +36,7 @@ RULES = (
     Rule("resource_owner", "project_id:%(project_id)s"),
     Rule("metric_owner", "project_id:%(resource.project_id)s"),
     *(Rule(name, "") for name in PUBLIC_RULES),
-    *(Rule(name, ADMIN) for name in ADMINS),
+    *(Rule(name, ADMIN) for name in ADMIN_RULES),
     Rule("create metric", f"{SERVICE} or role:member"),
     Rule("create resource", f"{SERVICE} or (role:member and rule:resource_owner)"),
     Rule("create resource type", SERVICE),
@@ -45,14 +45,14 @@ RULES = (
     Rule("get resource", READ_RESOURCE),
     Rule("list resource", READ_RESOURCE),
     Rule("search resource", f"{SERVICE} or rule:creator or rule:resource_owner"),
-    Rule("update resource", f"{SERVICE} or {CHANGE}"),
-    Rule("delete resource", f"{ADMIN} or {CHANGE}"),
-    Rule("delete resources", f"{ADMIN} or {CHANGE}"),
+    Rule("update resource", f"{SERVICE} or {CREATOR_MEMBER}"),
+    Rule("delete resource", f"{ADMIN} or {CREATOR_MEMBER}"),
+    Rule("delete resources", f"{ADMIN} or {CREATOR_MEMBER}"),
     Rule("get metric", f"{SERVICE} or rule:creator or rule:metric_owner"),
     Rule("list metric", READ_METRIC),
     Rule("search metric", READ_METRIC),
-    Rule("delete metric", f"{ADMIN} or {CHANGE}"),
-    Rule("post measures", f"{SERVICE} or {CHANGE}"),
+    Rule("delete metric", f"{ADMIN} or {CREATOR_MEMBER}"),
+    Rule("post measures", f"{SERVICE} or {CREATOR_MEMBER}"),
     # For calls from the hosts' daemons to this service.
     Rule("ringstack:metric:host", "role:service"),
     Rule("ringstack:metric:usage", "role:admin or (role:reader and project_id:%(project_id)s)"),

@@ -37,7 +37,7 @@ COMPARISONS: Mapping[str, Callable[[Any, Any], Any]] = {
     **dict.fromkeys(("<=", "≤", "le"), lambda column, value: column <= value),
     **dict.fromkeys((">=", "≥", "ge"), lambda column, value: column >= value),
 }
-JOINS: Mapping[str, Callable[..., Any]] = {
+LOGICAL_OPERATORS: Mapping[str, Callable[..., Any]] = {
     **dict.fromkeys(("and", "∧"), sa.and_),
     **dict.fromkeys(("or", "\N{LOGICAL OR}"), sa.or_),
 }
@@ -93,15 +93,15 @@ class Search:
             return sa.true()
         ((operator, inner),) = tree.items()
         at = (*path, operator)
-        if operator in JOINS:
-            return self._joined(operator, inner, at)
+        if operator in LOGICAL_OPERATORS:
+            return self._logical(operator, inner, at)
         if operator == "not":
             return sa.not_(self.condition(inner, at))
         self._likes += operator == "like"
         if self._likes > LIKES_MAX:
             raise InputFault(f"more than {LIKES_MAX} conditions with `like`", path[:4])
         if operator in COMPARISONS or operator in {"in", "like"}:
-            return self._compared(operator, inner, at)
+            return self._comparison(operator, inner, at)
         raise InputFault("extra keys not allowed", at)
 
     def _count(self, path: Path, parts: int = 1) -> None:
@@ -109,16 +109,16 @@ class Search:
         if self._parts > PARTS_MAX:
             raise InputFault(f"more than {PARTS_MAX} conditions and values", path[:4])
 
-    def _joined(self, operator: str, inner: Any, at: Path) -> Condition:
+    def _logical(self, operator: str, inner: Any, at: Path) -> Condition:
         if not isinstance(inner, list):
             raise invalid_value("expected a list", at)
         if not inner:
             raise invalid_value("length of value must be at least 1", at)
         parts = [self.condition(child, (*at, number)) for number, child in enumerate(inner)]
-        joined: Condition = JOINS[operator](*parts)
+        joined: Condition = LOGICAL_OPERATORS[operator](*parts)
         return joined
 
-    def _compared(self, operator: str, inner: Any, at: Path) -> Condition:
+    def _comparison(self, operator: str, inner: Any, at: Path) -> Condition:
         if not isinstance(inner, dict):
             raise invalid_value("expected a dictionary", at)
         if len(inner) != 1:
@@ -141,7 +141,7 @@ class Search:
             None if operand is None else self._value(field, name, operand, at)
             for operand in operands
         ]
-        return self._applied(operator, field, values, at)
+        return self._build_clause(operator, field, values, at)
 
     @staticmethod
     def _value(field: Field, name: str, value: Any, at: Path) -> Any:
@@ -154,7 +154,7 @@ class Search:
             raise MetricFault(400, message) from None
 
     @staticmethod
-    def _applied(operator: str, field: Field, values: Sequence[Any], at: Path) -> Condition:
+    def _build_clause(operator: str, field: Field, values: Sequence[Any], at: Path) -> Condition:
         clause: Condition
         if operator == "in":
             clause = field.column.in_([operand for operand in values if operand is not None])

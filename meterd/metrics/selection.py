@@ -76,7 +76,7 @@ async def search_resources(
         field_of = resources.fields_of(kind, creator_of(call.identity), service.now_us() * 1000)
         check_groups(groups, field_of)
         if isinstance(tree, str):
-            tree = filter_parser.tree_of(tree)
+            tree = filter_parser.parse_filter(tree)
         conditions = [
             is_visible,
             resources.of_type(kind),
@@ -84,11 +84,13 @@ async def search_resources(
         ]
         if during is not None:
             # Metrics move with their resource, so a former owner must no longer see them.
-            still_visible = sa.select(RESOURCES.c.id).where(is_visible, resources.CURRENT).correlate(None)
+            still_visible = (
+                sa.select(RESOURCES.c.id).where(is_visible, resources.CURRENT).correlate(None)
+            )
             conditions += [resource_history.condition(during), RESOURCES.c.id.in_(still_visible)]
         page = Page(RESOURCES_MAX + 1, None, [*groups] or list(resources.SORTS))
         history = during is not None
-        resource_rows = await resources.listed(
+        resource_rows = await resources.list_page(
             db, field_of, sa.and_(*conditions), page, history=history
         )
     if len(resource_rows) > RESOURCES_MAX:

@@ -70,7 +70,7 @@ def _iso_ns(text: str) -> int | None:
     return seconds * SECOND_NS + int((fraction or "").ljust(9, "0"))
 
 
-def instant_ns(value: Any, now_ns: int) -> int:
+def parse_timestamp(value: Any, now_ns: int) -> int:
     """Parse a timestamp into nanoseconds since 1970 UTC.
 
     Raises:
@@ -80,7 +80,7 @@ def instant_ns(value: Any, now_ns: int) -> int:
     if timestamp_ns is None and isinstance(value, str):
         timestamp_ns = now_ns if value.strip() == "now" else _iso_ns(value)
         if timestamp_ns is None:
-            timestamp_ns = now_ns + _span_ns(value)
+            timestamp_ns = now_ns + _parse_signed_timespan(value)
     if timestamp_ns is None:
         raise ValueError("Unable to convert timestamps")
     if timestamp_ns < 0:
@@ -90,16 +90,20 @@ def instant_ns(value: Any, now_ns: int) -> int:
     return timestamp_ns
 
 
-def instants_ns(values: Sequence[Any], now_ns: int) -> list[int]:
+def parse_timestamps(values: Sequence[Any], now_ns: int) -> list[int]:
     """Parse a list of timestamps into nanoseconds since 1970 UTC.
 
     Raises:
         ValueError: A value is invalid or uses a different notation than the first value.
     """
-    return [instant_ns(value, now_ns) for value in values if _is_like(value, values[0])]
+    return [
+        parse_timestamp(value, now_ns)
+        for value in values
+        if _require_same_notation(value, values[0])
+    ]
 
 
-def _is_like(value: Any, first: Any) -> bool:
+def _require_same_notation(value: Any, first: Any) -> bool:
     if _notation(value) != _notation(first):
         raise ValueError("Unable to convert timestamps")
     return True
@@ -114,7 +118,7 @@ def _notation(value: Any) -> str:
     return "number" if value.replace(".", "", 1).isdigit() else "words"
 
 
-def _span_ns(value: Any) -> int:
+def _parse_signed_timespan(value: Any) -> int:
     duration_ns = _number_ns(value)
     if duration_ns is not None:
         return duration_ns
@@ -137,13 +141,13 @@ def _span_ns(value: Any) -> int:
     return sign * int(seconds * SECOND_NS)
 
 
-def span_ns(value: Any) -> int:
+def parse_timespan(value: Any) -> int:
     """Parse a positive timespan into nanoseconds.
 
     Raises:
         ValueError: The value is malformed, not positive or too long.
     """
-    duration_ns = _span_ns(value)
+    duration_ns = _parse_signed_timespan(value)
     if duration_ns <= 0:
         raise ValueError("Timespan must be positive")
     if duration_ns > NS_MAX // 2:
@@ -151,12 +155,12 @@ def span_ns(value: Any) -> int:
     return duration_ns
 
 
-def span_text(span: int) -> str:
+def format_timespan(span: int) -> str:
     """Format a timespan in nanoseconds as a string such as `30 days, 0:05:00`."""
     return str(timedelta(microseconds=span / 1000))
 
 
-def instant_text(instant_us: int) -> str:
+def format_timestamp(instant_us: int) -> str:
     """Format microseconds since 1970 as an ISO 8601 timestamp in UTC."""
     return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=instant_us)).isoformat()
 

@@ -17,7 +17,7 @@ import msgspec
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
-from meterd.metrics.times import span_ns
+from meterd.metrics.times import parse_timespan
 
 Path = tuple[Any, ...]
 Check = Callable[[Any, Path], Any]
@@ -87,7 +87,7 @@ def mapping(key: Check, inner: Check, most: int) -> Check:
     return check
 
 
-def listed(inner: Check, *, least: int = 0, most: int = 1000) -> Check:
+def list_of(inner: Check, *, least: int = 0, most: int = 1000) -> Check:
     """Return a validator for a list of `least` to `most` items."""
 
     def check(value: Any, path: Path = ()) -> list[Any]:
@@ -165,7 +165,7 @@ def integer(least: int, most: int = (1 << 31) - 1) -> Check:
 def span(value: Any, path: Path = ()) -> int:
     """Validate a timespan and return it in nanoseconds."""
     try:
-        return span_ns(value)
+        return parse_timespan(value)
     except ValueError as error:
         raise invalid_value(str(error), path) from None
 

@@ -9,7 +9,7 @@ from meterd.metrics.fault import InputFault, invalid_value
 from meterd.metrics.operations import BINARY
 from meterd.metrics.validators import Path
 
-JOINS = frozenset({"and", "∧", "or", "\N{LOGICAL OR}"})
+LOGICAL_OPERATORS = frozenset({"and", "∧", "or", "\N{LOGICAL OR}"})
 OPERATORS = BINARY - {"clip_min", "clip_max", "max"}
 DEPTH_MAX = 20
 NODES_MAX = 500
@@ -19,11 +19,11 @@ def validate_query(query: Any) -> dict[str, Any]:
     """Validate a value query and return it unchanged. An invalid query raises a 400 error."""
     if not isinstance(query, dict):
         raise invalid_value("expected a dictionary", ())
-    _node(query, (), [0])
+    _validate_node(query, (), [0])
     return query
 
 
-def _node(node: Any, path: Path, count: list[int]) -> None:
+def _validate_node(node: Any, path: Path, count: list[int]) -> None:
     count[0] += 1
     if len(path) > 2 * DEPTH_MAX or count[0] > NODES_MAX:
         raise InputFault(f"more than {DEPTH_MAX} levels or {NODES_MAX} conditions", path[:4])
@@ -38,7 +38,7 @@ def _node(node: Any, path: Path, count: list[int]) -> None:
         raise invalid_value(f"length of value must be {bound}", path)
     ((operator, inner),) = node.items()
     at = (*path, operator)
-    if operator in JOINS:
+    if operator in LOGICAL_OPERATORS:
         if not isinstance(inner, list) or not inner:
             raise invalid_value("expected a list", at)
     elif operator not in OPERATORS:
@@ -46,4 +46,4 @@ def _node(node: Any, path: Path, count: list[int]) -> None:
     elif isinstance(inner, list) and len(inner) != 2:
         raise invalid_value("length of value must be 2", at)
     for number, operand in enumerate(inner if isinstance(inner, list) else [inner]):
-        _node(operand, (*at, number), count)
+        _validate_node(operand, (*at, number), count)

@@ -18,9 +18,9 @@ import msgspec
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, forbidden
 from core.api.route import PUBLIC, Route
-from core.cooperative_yield import in_turns, yield_to_others
+from core.cooperative_yield import iterate_cooperatively, yield_to_others
 from core.errors import Refused
-from meterd.collection.settings import file_in
+from meterd.collection.settings import shared_settings
 from meterd.contract import Incoming
 from meterd.prometheus import arguments, remote_write, series
 from meterd.prometheus.fault import QueryFault
@@ -30,14 +30,14 @@ from meterd.prometheus.series import NAME, Labels, Matcher, Series
 from meterd.promql.errors import BAD_DATA, EXECUTION, QueryError
 from meterd.service import Service
 
-TOP = "/api/v1"
+API_PREFIX = "/api/v1"
 FORM = "application/x-www-form-urlencoded"
 # Maximum lead of a sample over the cloud's clock. A sample dated next year would expire all current
 # samples.
-AHEAD_MS = 600_000
-LATE_MS = 120_000  # Maximum delay between a measurement's timestamp and its arrival.
+FUTURE_SKEW_MAX_MS = 600_000
+ARRIVAL_DELAY_MAX_MS = 120_000  # Maximum delay between a measurement's timestamp and its arrival.
 SERIES_CACHE_MAX = 100_000  # Maximum number of series in the metric ID cache.
-QUERY_S = 60.0
+QUERY_TIMEOUT_S = 60.0
 MATCHES_MAX = 100
 SERIES_PER_BATCH = 1000  # Series processed before yielding to the event loop.
 MS_NS = 1_000_000
@@ -87,19 +87,24 @@ class Prometheus:
             (both, "/labels", "telemetry:labels", self.labels),
             (("GET",), "/label/{name}/values", "telemetry:label", self.values),
             (("GET",), "/metadata", "telemetry:metadata", self.metadata),
-            (("GET",), "/status/buildinfo", "telemetry:status", self.build),
+            (("GET",), "/status/buildinfo", "telemetry:status", self.build_info),
         ]
         query_routes = [
-            Route(method, TOP + path, rule, prometheus_response(handler))
+            Route(method, API_PREFIX + path, rule, prometheus_response(handler))
             for methods, path, rule, handler in endpoints
             for method in methods
         ]
         query_routes.append(
-            Route("GET", f"{TOP}/status/runtimeinfo", PUBLIC, prometheus_response(self.runtime))
+            Route(
+                "GET",
+                f"{API_PREFIX}/status/runtimeinfo",
+                PUBLIC,
+                prometheus_response(self.runtime_info),
+            )
         )
         write = Route(
             "POST",
-            f"{TOP}/write",
+            f"{API_PREFIX}/write",
             "telemetry:write",
             prometheus_response(self.write),
             204,
@@ -135,7 +140,7 @@ class Prometheus:
         """Evaluate an expression at a single time."""
         params = _request_params(call)
         return await self._run_query(
-            call, params, arguments.moment(params, self._service.now_us() // 1000)
+            call, params, arguments.instant_span(params, self._service.now_us() // 1000)
         )
 
     async def query_range(self, call: ApiRequest) -> Any:
@@ -146,9 +151,9 @@ class Prometheus:
     async def _run_query(self, call: ApiRequest, params: Params, span: arguments.Span) -> Any:
         scope, measures = self._tenant_scope(call), self._service.measures
         timeout_s = (
-            min(QUERY_S, arguments.duration_ms("timeout", params["timeout"]) / 1000)
+            min(QUERY_TIMEOUT_S, arguments.duration_ms("timeout", params["timeout"]) / 1000)
             if params.get("timeout")
-            else QUERY_S
+            else QUERY_TIMEOUT_S
         )
         request: dict[str, Any] = {
             "query": params.get("query", ""),
@@ -159,7 +164,7 @@ class Prometheus:
         async with asyncio.timeout(timeout_s):
             selectors = await measures.calculate("prometheus.selectors", request)
             matches = [
-                await series.matching(self._database, scope, _matchers(selector))
+                await series.find_matching(self._database, scope, _matchers(selector))
                 for selector in selectors
             ]
             return await measures.calculate("prometheus.query", request | {"series": matches})
@@ -170,15 +175,18 @@ class Prometheus:
         They apply to meters that the cloud polls so rarely that their series would disappear
         between samples.
         """
-        settings = file_in(self._service.choices).now()
+        settings = shared_settings(self._service.policy_dir).current()
         return {
             series.name_of(meter): lookback_ms
             for part in (settings.servers, settings.levels)
-            if (lookback_ms := part.interval_s * 1000 + LATE_MS) > arguments.LOOKBACK_MS
+            if (lookback_ms := part.interval_s * 1000 + ARRIVAL_DELAY_MAX_MS)
+            > arguments.LOOKBACK_MS
             for meter in part.meters
         }
 
-    async def _selected(self, call: ApiRequest, params: Sequence[tuple[str, str]]) -> list[Series]:
+    async def _select_series(
+        self, call: ApiRequest, params: Sequence[tuple[str, str]]
+    ) -> list[Series]:
         """Return the series that match any `match[]` selector, or all if there is none.
 
         If `start` or `end` is set, only series with a sample in that range are returned.
@@ -195,9 +203,9 @@ class Prometheus:
                 raise QueryError('invalid parameter "match[]": not a series selector', BAD_DATA)
             matcher_sets.append(_matchers(selectors[0]))
         series_by_id: dict[str, Series] = {}
-        async with asyncio.timeout(QUERY_S):
+        async with asyncio.timeout(QUERY_TIMEOUT_S):
             for matchers in matcher_sets:
-                matches = await series.matching(self._database, scope, matchers)
+                matches = await series.find_matching(self._database, scope, matchers)
                 series_by_id |= {match.metric_id: match for match in matches}
             if not times:
                 return list(series_by_id.values())
@@ -211,12 +219,16 @@ class Prometheus:
         if not any(name == "match[]" for name, _ in fields):
             call.allow()
             raise QueryError("no match[] parameter provided", BAD_DATA)
-        return [match.labels for match in await self._selected(call, fields)]
+        return [match.labels for match in await self._select_series(call, fields)]
 
     async def labels(self, call: ApiRequest) -> list[str]:
         """Return the sorted label names of the selected series."""
         return sorted(
-            {name for match in await self._selected(call, _fields(call)) for name in match.labels}
+            {
+                name
+                for match in await self._select_series(call, _fields(call))
+                for name in match.labels
+            }
         )
 
     async def values(self, call: ApiRequest) -> list[str]:
@@ -225,7 +237,7 @@ class Prometheus:
         if not series.LABEL.fullmatch(name):
             call.allow()
             raise QueryError(f"invalid label name: {name[:80]!r}", BAD_DATA)
-        matches = await self._selected(call, _fields(call))
+        matches = await self._select_series(call, _fields(call))
         return sorted({match.labels[name] for match in matches if name in match.labels})
 
     async def metadata(self, call: ApiRequest) -> dict[str, list[dict[str, str]]]:
@@ -233,7 +245,7 @@ class Prometheus:
 
         No other metadata is stored for series that clients write.
         """
-        matches = await self._selected(call, [])
+        matches = await self._select_series(call, [])
         metric_name = call.query.get("metric")
         return {
             match.labels[NAME]: [
@@ -243,7 +255,7 @@ class Prometheus:
             if metric_name in {None, "", match.labels[NAME]}
         }
 
-    async def runtime(self, call: ApiRequest) -> dict[str, str]:
+    async def runtime_info(self, call: ApiRequest) -> dict[str, str]:
         """Return the server time, so that clients can probe the API without credentials.
 
         The response reveals nothing about the process.
@@ -252,7 +264,7 @@ class Prometheus:
         now = datetime.fromtimestamp(self._service.now_us() / 1e6, UTC)
         return {"serverTime": now.isoformat().replace("+00:00", "Z")}
 
-    async def build(self, call: ApiRequest) -> dict[str, str]:
+    async def build_info(self, call: ApiRequest) -> dict[str, str]:
         """Return the Prometheus version that this API is compatible with."""
         call.allow()
         return {
@@ -272,13 +284,15 @@ class Prometheus:
         """
         call.allow()
         header = call.request.header
-        remote_write.check_kind(header("content-type") or "", header("content-encoding") or "")
+        remote_write.check_content_type(
+            header("content-type") or "", header("content-encoding") or ""
+        )
         project = call.identity.project_id
         if not project:
             raise QueryError("writing series requires a project-scoped token", BAD_DATA)
-        until_ms = self._service.now_us() // 1000 + AHEAD_MS
+        until_ms = self._service.now_us() // 1000 + FUTURE_SKEW_MAX_MS
         valid, problems = list[tuple[str, ReceivedSeries]](), list[str]()
-        for received in remote_write.decoded(call.raw):
+        for received in remote_write.decode_request(call.raw):
             if received is None:
                 await yield_to_others()
                 continue
@@ -288,9 +302,9 @@ class Prometheus:
             if problem:
                 problems.append(problem)
         labels_by_digest = {digest: received.labels for digest, received in valid}
-        metric_ids = await self._metrics(project, labels_by_digest)
+        metric_ids = await self._resolve_metric_ids(project, labels_by_digest)
         batch: dict[str, Incoming] = {}
-        async for digest, received in in_turns(valid, SERIES_PER_BATCH):
+        async for digest, received in iterate_cooperatively(valid, SERIES_PER_BATCH):
             metric_id = metric_ids.get(digest)
             if metric_id is None:
                 problems.append(f"a project can have at most {series.SERIES_MAX} series")
@@ -301,12 +315,14 @@ class Prometheus:
         if batch:
             await self._service.measures.write(batch)
         if problems:
-            raise QueryError(f"{len(problems)} series were not fully stored: {problems[0]}", BAD_DATA)
+            raise QueryError(
+                f"{len(problems)} series were not fully stored: {problems[0]}", BAD_DATA
+            )
 
     async def store_scrape(self, call: ApiRequest) -> None:
         """Store the metrics scraped from a node's processes, for administrators to query."""
         call.allow()
-        if not call.identity.speaks_for(call.variables["node"]):
+        if not call.identity.may_act_for(call.variables["node"]):
             raise forbidden("A node can only act on its own behalf.")
         try:
             scrape = msgspec.json.decode(call.raw, type=Scrape)
@@ -319,7 +335,7 @@ class Prometheus:
         ]
         values = {series.digest_of(labels): (labels, value) for labels, value in labelled_values}
         labels_by_digest = {digest: labels for digest, (labels, _) in values.items()}
-        metrics = await self._metrics(call.identity.project_id, labels_by_digest)
+        metrics = await self._resolve_metric_ids(call.identity.project_id, labels_by_digest)
         batch = {
             metric_id: Incoming([scrape.time_ms * MS_NS], [values[digest][1]], series.RETENTION_S)
             for digest, metric_id in metrics.items()
@@ -327,7 +343,7 @@ class Prometheus:
         if batch:
             await self._service.measures.write(batch)
 
-    async def _metrics(
+    async def _resolve_metric_ids(
         self, project: str, labels_by_digest: Mapping[str, Labels]
     ) -> dict[str, str]:
         """Return metric IDs by series digest, omitting series over the project's limit."""
@@ -339,7 +355,7 @@ class Prometheus:
             if entry is None or entry.until_us <= now_us
         }
         if missing:
-            loaded = await series.ids_of(self._service, project, missing)
+            loaded = await series.resolve_ids(self._service, project, missing)
             cache.update(((project, digest), entry) for digest, entry in loaded.items())
             entries |= dict.fromkeys(missing) | loaded
             while len(cache) > SERIES_CACHE_MAX:

@@ -26,14 +26,14 @@ def routes_of(service: Service) -> list[Route]:
     return Prometheus(service).routes()
 
 
-def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
+def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """Create the Prometheus API application.
 
     `address` (`http://host:port`) is the base URL to use when a request does not specify one.
     """
     return App(
         service.env,
-        RouteTable(routes_of(service), not_built=NOT_IMPLEMENTED),
+        RouteTable(routes_of(service), unimplemented=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.series_policy,
         authenticate=authenticate,

@@ -13,7 +13,7 @@ from meterd.promql.errors import BAD_DATA, QueryError
 LOOKBACK_MS = 300_000
 TIME_MS_MAX = 1 << 53
 # Prometheus's own client sends these timestamps for an unbounded start and end.
-ENDLESS_MS = {
+UNBOUNDED_MS = {
     "-292273086-05-16T16:47:06Z": -TIME_MS_MAX,
     "292277025-08-18T07:12:54.999999999Z": TIME_MS_MAX,
 }
@@ -44,8 +44,8 @@ def time_ms(name: str, text: str, *, is_bound: bool = False) -> int:
     Raises:
         QueryError: The timestamp is invalid.
     """
-    if is_bound and text in ENDLESS_MS:
-        return ENDLESS_MS[text]
+    if is_bound and text in UNBOUNDED_MS:
+        return UNBOUNDED_MS[text]
     try:
         seconds = float(text)
     except ValueError:
@@ -88,7 +88,7 @@ def duration_ms(name: str, text: str) -> int:
     return round(milliseconds)
 
 
-def moment(params: Mapping[str, str], now_ms: int) -> Span:
+def instant_span(params: Mapping[str, str], now_ms: int) -> Span:
     """Return the span of an instant query, whose `time` defaults to now."""
     at = time_ms("time", params["time"]) if params.get("time") else now_ms
     return Span(at, at, 0)

@@ -50,7 +50,7 @@ def _malformed(reason: str) -> QueryError:
     return QueryError(f"invalid request body: {reason}", BAD_DATA)
 
 
-def check_kind(content_type: str, encoding: str) -> None:
+def check_content_type(content_type: str, encoding: str) -> None:
     """Raise a 415 fault unless the headers indicate `remote_write` 1.0 with snappy.
 
     A body of a later version would otherwise decode as an empty request.
@@ -65,7 +65,7 @@ def check_kind(content_type: str, encoding: str) -> None:
         )
 
 
-def unpacked(body: bytes) -> bytes:
+def decompress(body: bytes) -> bytes:
     """Decompress a request body.
 
     Raises:
@@ -100,13 +100,13 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
             raise _malformed("a varint is too long")
 
 
-class _Count:
+class _FieldCounter:
     """Counter of the fields decoded so far in one request."""
 
     fields = 0
     _paused = 0
 
-    def is_time(self) -> bool:
+    def should_pause(self) -> bool:
         """Return True if enough fields were decoded since the last pause to pause again."""
         if self.fields - self._paused < FIELDS_PER_BATCH:
             return False
@@ -114,7 +114,7 @@ class _Count:
         return True
 
 
-def _fields(data: bytes, count: _Count) -> Iterator[tuple[int, int | bytes]]:
+def _fields(data: bytes, count: _FieldCounter) -> Iterator[tuple[int, int | bytes]]:
     """Yield the number and content of each field of a message.
 
     Raises:
@@ -153,7 +153,7 @@ def _text(value: int | bytes) -> str:
         raise _malformed("a label is not UTF-8") from None
 
 
-def _message(value: int | bytes, count: _Count) -> dict[int, int | bytes]:
+def _message(value: int | bytes, count: _FieldCounter) -> dict[int, int | bytes]:
     """Decode a nested message, keeping the last value of each field."""
     if not isinstance(value, bytes):
         raise _malformed("expected a message, found a number")
@@ -163,7 +163,7 @@ def _message(value: int | bytes, count: _Count) -> dict[int, int | bytes]:
     return dict(fields)
 
 
-def _sample(value: int | bytes, count: _Count) -> tuple[int, float]:
+def _sample(value: int | bytes, count: _FieldCounter) -> tuple[int, float]:
     fields = _message(value, count)
     time, number = fields.get(2, 0), fields.get(1, b"\0" * 8)
     if not isinstance(time, int) or not isinstance(number, bytes) or len(number) != 8:
@@ -171,7 +171,7 @@ def _sample(value: int | bytes, count: _Count) -> tuple[int, float]:
     return time - (1 << 64) if time >> 63 else time, struct.unpack("<d", number)[0]
 
 
-def decoded(body: bytes) -> Iterator[ReceivedSeries | None]:
+def decode_request(body: bytes) -> Iterator[ReceivedSeries | None]:
     """Yield each series of a request body.
 
     A yielded None signals that the caller should let other tasks run.
@@ -180,15 +180,15 @@ def decoded(body: bytes) -> Iterator[ReceivedSeries | None]:
         QueryError: The body is malformed or exceeds a limit.
     """
     try:
-        yield from _request(unpacked(body))
+        yield from _request(decompress(body))
     except IndexError:
         raise _malformed("truncated varint") from None
 
 
 def _request(message: bytes) -> Iterator[ReceivedSeries | None]:
-    series, samples, count = 0, 0, _Count()
+    series, samples, count = 0, 0, _FieldCounter()
     for number, value in _fields(message, count):
-        if count.is_time():
+        if count.should_pause():
             yield None
         if number != 1:
             continue
@@ -201,10 +201,10 @@ def _request(message: bytes) -> Iterator[ReceivedSeries | None]:
         yield received
 
 
-def _series(message: bytes, count: _Count) -> Generator[None, None, ReceivedSeries]:
+def _series(message: bytes, count: _FieldCounter) -> Generator[None, None, ReceivedSeries]:
     received, labels, problem = ReceivedSeries({}, [], []), 0, ""
     for part, inner in _fields(message, count):
-        if count.is_time():
+        if count.should_pause():
             yield None
         if part == 1:
             labels += 1

@@ -18,14 +18,14 @@ import msgspec
 import sqlalchemy as sa
 
 from core.auth.service_token import SERVICE
-from core.cooperative_yield import in_turns, yield_to_others
+from core.cooperative_yield import iterate_cooperatively, yield_to_others
 from core.sql import rows
 from core.sql.database import Connection, Database
 from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import metrics
 from meterd.promql.errors import BAD_DATA, QueryError
-from meterd.promql.pattern import pattern_of
+from meterd.promql.pattern import compile_pattern
 from meterd.service import Service
 
 SERIES, METRICS, RESOURCES = tables.series, tables.metric, tables.resource
@@ -44,7 +44,7 @@ LABELS_MAX = 64
 VALUE_CHARS_MAX = 2048
 METRIC = re.compile(r"[a-zA-Z_:][a-zA-Z0-9_:]{0,254}")
 INVALID_CHARACTER = re.compile(r"[^a-zA-Z0-9_]")
-LEADING = re.compile(r"^(?=[0-9]|$)")  # A label name cannot be empty or start with a digit.
+INVALID_START = re.compile(r"^(?=[0-9]|$)")  # A label name cannot be empty or start with a digit.
 LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]{0,254}")
 
 Labels = dict[str, str]
@@ -89,7 +89,7 @@ class CachedSeries(NamedTuple):
     until_us: int
 
 
-async def ids_of(
+async def resolve_ids(
     service: Service, project_id: str, labels_by_digest: Mapping[str, Labels]
 ) -> dict[str, CachedSeries]:
     """Return the metric of each series by digest, creating missing series.
@@ -198,7 +198,7 @@ class Source(NamedTuple):
     projects: Collection[str]
 
 
-def condition_of(matchers: Iterable[Matcher]) -> Callable[[Mapping[str, str]], bool]:
+def build_predicate(matchers: Iterable[Matcher]) -> Callable[[Mapping[str, str]], bool]:
     """Return a predicate that tests labels against matchers.
 
     A missing label counts as empty.
@@ -206,16 +206,18 @@ def condition_of(matchers: Iterable[Matcher]) -> Callable[[Mapping[str, str]], b
     Raises:
         QueryError: A regular expression is invalid.
     """
-    tests = [_test(*matcher) for matcher in matchers]
+    tests = [_matcher_predicate(*matcher) for matcher in matchers]
     return lambda labels: all(test(labels) for test in tests)
 
 
-def _test(label: str, operator: str, value: str) -> Callable[[Mapping[str, str]], bool]:
+def _matcher_predicate(
+    label: str, operator: str, value: str
+) -> Callable[[Mapping[str, str]], bool]:
     if operator == "=":
         return lambda labels: labels.get(label, "") == value
     if operator == "!=":
         return lambda labels: labels.get(label, "") != value
-    pattern, should_match = pattern_of(value), operator == "=~"
+    pattern, should_match = compile_pattern(value), operator == "=~"
     return lambda labels: (pattern.match(labels.get(label, "")) is not None) is should_match
 
 
@@ -235,7 +237,7 @@ class TenantScope(NamedTuple):
     all_projects: bool
 
 
-async def matching(
+async def find_matching(
     database: Database, scope: TenantScope, matchers: Sequence[Matcher]
 ) -> list[Series]:
     """Return the visible series that match a selector, yielding between batches.
@@ -252,7 +254,7 @@ async def matching(
         for label, operator, value in matchers
         if label in RESOURCE_LABELS and operator == "=" and value and value.isprintable()
     }
-    is_match = condition_of(matchers)
+    is_match = build_predicate(matchers)
     matches: list[Series] = []
     # Store hashes, because this many label sets would burden the garbage collector.
     seen_hashes = set[int]()
@@ -266,7 +268,9 @@ async def matching(
             batch_query = source.rows.where(source.key.in_(ids[at : at + BATCH_SIZE]))
             async with database.read() as db:
                 batch_rows = await rows.fetch_all(db, batch_query.order_by(source.key))
-            async for row in in_turns(batch_rows, max(1, 2 * BATCH_SIZE // (1 + len(matchers)))):
+            async for row in iterate_cooperatively(
+                batch_rows, max(1, 2 * BATCH_SIZE // (1 + len(matchers)))
+            ):
                 if row["project_id"] not in source.projects and not scope.all_projects:
                     continue  # The row has moved to another project since the ID query.
                 candidate = source.read(row)
@@ -300,7 +304,9 @@ def _remote_write_source(scope: TenantScope, name: str | None, resource_labels: 
 
 
 def _cloud_source(scope: TenantScope, name: str | None, resource_labels: Labels) -> Source:
-    current_revision = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(None)
+    current_revision = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(
+        None
+    )
     columns: list[sa.ColumnElement[Any]] = [METRICS.c.id, METRICS.c.name, METRICS.c.unit]
     columns.append(RESOURCES.c.id.label("row_id"))
     columns += [
@@ -308,7 +314,9 @@ def _cloud_source(scope: TenantScope, name: str | None, resource_labels: Labels)
         for column_name in ("project_id", "user_id", "original_resource_id", "attributes")
     ]
     row_query = sa.select(*columns).join(RESOURCES, current_revision)
-    ids = sa.select(METRICS.c.id).join(RESOURCES, current_revision).where(METRICS.c.name.is_not(None))
+    ids = (
+        sa.select(METRICS.c.id).join(RESOURCES, current_revision).where(METRICS.c.name.is_not(None))
+    )
     if not scope.all_projects:
         ids = ids.where(RESOURCES.c.project_id == scope.project_id)
     if name is not None:
@@ -345,7 +353,7 @@ def _labels(row: Row) -> Labels:
     if not isinstance(server, str):
         server = ""
     labels: dict[str, Any] = {
-        LEADING.sub("_", INVALID_CHARACTER.sub("_", parts[0])): parts[2]
+        INVALID_START.sub("_", INVALID_CHARACTER.sub("_", parts[0])): parts[2]
         if len(parts) > 2
         else resource,
         NAME: name_of(row["name"]),

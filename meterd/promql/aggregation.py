@@ -8,7 +8,7 @@ import numpy as np
 
 from meterd.promql.errors import QueryError
 from meterd.promql.summation import Extended, corrected_sums, to_doubles
-from meterd.promql.text import number_text
+from meterd.promql.text import format_number
 from meterd.promql.vector import (
     NAME,
     Flags,
@@ -22,7 +22,7 @@ GROUPS_MAX = 10_000  # Maximum number of series that count_values creates.
 CELLS_MAX = 5_000_000  # Maximum number of values in those series, over all steps.
 
 
-def grouped(
+def group_rows(
     rows: Sequence[Row], labels: Sequence[str] | None, *, without: bool
 ) -> list[tuple[Labels, list[Row]]]:
     """Group rows by `labels`, or by all other labels if `without` is true.
@@ -105,7 +105,7 @@ def _quantiles(values: Floats, present: Flags, phi: Floats) -> Floats:
     return np.where(np.isnan(phi), np.nan, result)
 
 
-def _first(rows: Sequence[Row], count: Floats, *, largest: bool) -> list[Row]:
+def _top_k(rows: Sequence[Row], count: Floats, *, largest: bool) -> list[Row]:
     """Select the `count` largest or smallest rows, independently at each step.
 
     For a single step, the rows are returned in sorted order.
@@ -123,7 +123,7 @@ def _first(rows: Sequence[Row], count: Floats, *, largest: bool) -> list[Row]:
     return [row for row in chosen if row.present.any()]
 
 
-def _values(labels: Labels, rows: Sequence[Row], name: str) -> list[Row]:
+def _count_values(labels: Labels, rows: Sequence[Row], name: str) -> list[Row]:
     """Count the occurrences of each distinct value at each step."""
     values, present = _stacked(rows)
     steps = present.shape[1]
@@ -135,12 +135,12 @@ def _values(labels: Labels, rows: Sequence[Row], name: str) -> list[Row]:
     cell_indexes = number * steps + np.nonzero(present)[1]
     counts = np.bincount(cell_indexes, minlength=len(distinct) * steps).reshape(-1, steps)
     return [
-        Row({**labels, name: number_text(value)}, count.astype(np.float64), count > 0)
+        Row({**labels, name: format_number(value)}, count.astype(np.float64), count > 0)
         for value, count in zip(distinct.tolist(), counts, strict=True)
     ]
 
 
-def _summed(rows: Sequence[Row]) -> list[Row]:
+def _sum_duplicates(rows: Sequence[Row]) -> list[Row]:
     """Sum rows with equal labels.
 
     Such rows come from groups that differed only in the label that count_values overwrote.
@@ -158,7 +158,7 @@ def _summed(rows: Sequence[Row]) -> list[Row]:
     return list(rows_by_key.values())
 
 
-def aggregated(
+def aggregate(
     operation: str,
     rows: Sequence[Row],
     labels: Sequence[str] | None,
@@ -173,13 +173,13 @@ def aggregated(
             too large.
     """
     result: list[Row] = []
-    for group_labels, members in grouped(rows, labels, without=without):
+    for group_labels, members in group_rows(rows, labels, without=without):
         if operation in {"topk", "bottomk"}:
             assert isinstance(parameter, np.ndarray)
-            result += _first(members, parameter, largest=operation == "topk")
+            result += _top_k(members, parameter, largest=operation == "topk")
         elif operation == "count_values":
             assert isinstance(parameter, str)
-            result += _values(group_labels, members, parameter)
+            result += _count_values(group_labels, members, parameter)
         else:
             values, present = _stacked(members)
             if operation == "quantile":
@@ -190,4 +190,4 @@ def aggregated(
             else:
                 raise QueryError(f"the operator {operation} is not supported", "bad_data")
             result.append(Row(group_labels, group_values, np.asarray(present.any(0))))
-    return _summed(result) if operation == "count_values" else result
+    return _sum_duplicates(result) if operation == "count_values" else result

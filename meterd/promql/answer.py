@@ -22,7 +22,7 @@ from meterd.promql.errors import QueryError
 from meterd.promql.evaluate import Evaluation, Query
 from meterd.promql.query import Matcher, Selector, SelectorRange
 from meterd.promql.range_functions import Samples
-from meterd.promql.text import number_text
+from meterd.promql.text import format_number
 from meterd.promql.vector import Floats, Labels, Row, Times
 
 MS_NS = 1_000_000
@@ -57,8 +57,13 @@ def _selector_ranges(query_request: QueryRequest, root: Any) -> dict[Selector, t
     for selector_range in queries.selector_ranges(
         root, query_request.start_ms, query_request.end_ms, query_request.lookback_ms
     ):
-        first, last = ranges.get(selector_range.selector, (selector_range.first_ms, selector_range.last_ms))
-        ranges[selector_range.selector] = (min(first, selector_range.first_ms), max(last, selector_range.last_ms))
+        first, last = ranges.get(
+            selector_range.selector, (selector_range.first_ms, selector_range.last_ms)
+        )
+        ranges[selector_range.selector] = (
+            min(first, selector_range.first_ms),
+            max(last, selector_range.last_ms),
+        )
     return ranges
 
 
@@ -84,7 +89,7 @@ async def evaluate(points: Points, request: Any) -> dict[str, Any]:
     """
     query_request = msgspec.convert(request, QueryRequest)
     root = queries.parse_query(query_request.query)
-    times = _times(query_request)
+    times = _step_times(query_request)
     ranges = _selector_ranges(query_request, root)
     if len(ranges) != len(query_request.series):
         raise QueryError("series must be provided for each selector", "bad_data")
@@ -104,7 +109,9 @@ async def evaluate(points: Points, request: Any) -> dict[str, Any]:
             first_ms -= (
                 max(query.lookback_of(labels) for _, labels in series) - query_request.lookback_ms
             )
-        loaded[selector] = await _read(points, series, first_ms, last_ms, SAMPLES_MAX - count)
+        loaded[selector] = await _read_samples(
+            points, series, first_ms, last_ms, SAMPLES_MAX - count
+        )
         count += sum(len(samples.times) for _, samples in loaded[selector])
     evaluation = Evaluation(query, loaded)
     return await run_coroutine_in_thread(
@@ -117,12 +124,12 @@ async def _evaluate_request(
 ) -> Any:
     if not query_request.step_ms and queries.is_range(root):
         windows = await evaluation.ranges(root, times)
-        return _matrix([(labels, _window_samples(window)) for labels, window in windows])
+        return _matrix_result([(labels, _window_samples(window)) for labels, window in windows])
     value = await evaluation.value(root, times)
-    return _range(value, times) if query_request.step_ms else _instant_result(value, times)
+    return _range_result(value, times) if query_request.step_ms else _instant_result(value, times)
 
 
-def _times(query_request: QueryRequest) -> Times:
+def _step_times(query_request: QueryRequest) -> Times:
     if not query_request.step_ms:
         return np.array([query_request.start_ms], np.int64)
     if (query_request.end_ms - query_request.start_ms) // query_request.step_ms >= STEPS_MAX:
@@ -136,7 +143,7 @@ def _times(query_request: QueryRequest) -> Times:
     )
 
 
-async def _read(
+async def _read_samples(
     points: Points,
     series: Sequence[tuple[str, dict[str, str]]],
     first_ms: int,
@@ -173,7 +180,7 @@ def _window_samples(window: Any) -> Samples:
 
 def _pairs(times: Times, values: Floats) -> list[tuple[float, str]]:
     return [
-        (_seconds(time), number_text(value))
+        (_seconds(time), format_number(value))
         for time, value in zip(times.tolist(), values.tolist(), strict=True)
     ]
 
@@ -182,7 +189,7 @@ def _seconds(time_ms: int) -> float:
     return time_ms // 1000 if time_ms % 1000 == 0 else time_ms / 1000
 
 
-def _matrix(labelled_samples: Sequence[tuple[Labels, Samples]]) -> dict[str, Any]:
+def _matrix_result(labelled_samples: Sequence[tuple[Labels, Samples]]) -> dict[str, Any]:
     if sum(len(samples.times) for _, samples in labelled_samples) > VALUES_MAX:
         raise QueryError(f"the result would have more than {VALUES_MAX} values")
     result = [
@@ -196,17 +203,17 @@ def _matrix(labelled_samples: Sequence[tuple[Labels, Samples]]) -> dict[str, Any
     }
 
 
-def _range(value: Floats | str | list[Row], times: Times) -> dict[str, Any]:
+def _range_result(value: Floats | str | list[Row], times: Times) -> dict[str, Any]:
     if isinstance(value, str):
         message = (
             'invalid expression type "string" for range query, must be Scalar or instant Vector'
         )
         raise QueryError(message, "bad_data")
     if isinstance(value, list):
-        return _matrix(
+        return _matrix_result(
             [(row.labels, Samples(times[row.present], row.values[row.present])) for row in value]
         )
-    return _matrix([({}, Samples(times, value))])
+    return _matrix_result([({}, Samples(times, value))])
 
 
 def _instant_result(value: Floats | str | list[Row], times: Times) -> dict[str, Any]:
@@ -215,9 +222,9 @@ def _instant_result(value: Floats | str | list[Row], times: Times) -> dict[str, 
         return {"resultType": "string", "result": (seconds, value)}
     if isinstance(value, list):
         result = [
-            {"metric": dict(row.labels), "value": (seconds, number_text(float(row.values[0])))}
+            {"metric": dict(row.labels), "value": (seconds, format_number(float(row.values[0])))}
             for row in value
             if row.present[0]
         ]
         return {"resultType": "vector", "result": result}
-    return {"resultType": "scalar", "result": (seconds, number_text(float(value[0])))}
+    return {"resultType": "scalar", "result": (seconds, format_number(float(value[0])))}

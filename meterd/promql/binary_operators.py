@@ -34,7 +34,7 @@ COMPARISONS: Mapping[str, Callable[[Floats, Floats], Flags]] = {
     "<=": np.less_equal,
 }
 KEEPS_NAME = frozenset({"atan2"})  # Between two vectors, as in Prometheus.
-SETS = frozenset({"and", "or", "unless"})
+SET_OPERATORS = frozenset({"and", "or", "unless"})
 
 
 class Matching(NamedTuple):
@@ -48,7 +48,7 @@ class Matching(NamedTuple):
     many: str = ""
     included: tuple[str, ...] = ()  # Labels copied from the "one" side to the "many" side.
     # The `bool` modifier: comparisons return 0 or 1 instead of filtering.
-    as_flag: bool = False
+    return_bool: bool = False
 
     def signature(self, labels: Labels) -> tuple[tuple[str, str], ...]:
         """Return the labels on which two matching series must agree."""
@@ -66,8 +66,8 @@ def apply_to_scalars(operation: str, left: Floats, right: Floats) -> Floats:
     return COMPARISONS[operation](left, right).astype(np.float64)
 
 
-def with_number(
-    operation: str, rows: Sequence[Row], number: Floats, *, first: bool, as_flag: bool
+def apply_with_scalar(
+    operation: str, rows: Sequence[Row], number: Floats, *, first: bool, return_bool: bool
 ) -> list[Row]:
     """Apply an operator to a vector and a scalar.
 
@@ -76,7 +76,7 @@ def with_number(
     result = []
     for row in rows:
         left, right = (number, row.values) if first else (row.values, number)
-        if operation in COMPARISONS and not as_flag:
+        if operation in COMPARISONS and not return_bool:
             passes = row.present & COMPARISONS[operation](left, right)
             result.append(row._replace(present=passes))
         else:
@@ -99,7 +99,7 @@ def _by_signature(
     return groups
 
 
-def _any(rows: Sequence[Row], steps: int) -> Flags:
+def _any_present(rows: Sequence[Row], steps: int) -> Flags:
     present = np.zeros(steps, np.bool_)
     for row in rows:
         present |= row.present
@@ -115,16 +115,19 @@ def apply_set_operator(
     steps = len(left[0].present)
     if operation == "or":
         left_groups = _by_signature(left, matching)
-        left_present = {key: _any(rows, steps) for key, rows in left_groups.items()}
+        left_present = {key: _any_present(rows, steps) for key, rows in left_groups.items()}
         none_present = np.zeros(steps, np.bool_)
         right_only = [
             row._replace(
-                present=row.present & ~left_present.get(matching.signature(row.labels), none_present)
+                present=row.present
+                & ~left_present.get(matching.signature(row.labels), none_present)
             )
             for row in right
         ]
         return _result_rows([*left, *right_only])
-    others = {key: _any(rows, steps) for key, rows in _by_signature(right, matching).items()}
+    others = {
+        key: _any_present(rows, steps) for key, rows in _by_signature(right, matching).items()
+    }
     result = []
     for row in left:
         partner = others.get(matching.signature(row.labels))
@@ -136,10 +139,10 @@ def apply_set_operator(
     return result
 
 
-def _labels(operation: str, many: Labels, one_side: Labels, matching: Matching) -> Labels:
+def _result_labels(operation: str, many: Labels, one_side: Labels, matching: Matching) -> Labels:
     """Return the result labels for a matched pair of series."""
     labels = dict(many)
-    if operation in ARITHMETIC.keys() - KEEPS_NAME or matching.as_flag:
+    if operation in ARITHMETIC.keys() - KEEPS_NAME or matching.return_bool:
         labels.pop(NAME, None)
     if not matching.many:
         if matching.on:
@@ -190,11 +193,11 @@ def apply_to_vectors(
                     matched_steps[key] | present if key in matched_steps else present
                 )
             a, b = (partner.values, row.values) if swapped else (row.values, partner.values)
-            if operation in COMPARISONS and not matching.as_flag:
+            if operation in COMPARISONS and not matching.return_bool:
                 present, values = present & COMPARISONS[operation](a, b), a
             else:
                 values = apply_to_scalars(operation, a, b)
             if present.any():
-                labels = _labels(operation, row.labels, partner.labels, matching)
+                labels = _result_labels(operation, row.labels, partner.labels, matching)
                 result.append(Row(labels, values, present))
     return merge_rows(result, DUPLICATE_MATCH_ERROR)

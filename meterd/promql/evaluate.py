@@ -109,7 +109,7 @@ class Evaluation:
         assert isinstance(result, np.ndarray), "the parser guarantees this type"
         return result
 
-    def _count(self, values: int) -> None:
+    def _count_values(self, values: int) -> None:
         """Count values against `VALUES_MAX` and raise QueryError beyond it.
 
         The limit bounds memory even if the expression retains every value.
@@ -130,7 +130,7 @@ class Evaluation:
         """
         shifted, result = self._shifted_times(node, times), []
         selected = self._samples.get(selector_of(node), ())
-        self._count(len(selected) * len(times))
+        self._count_values(len(selected) * len(times))
         for labels, samples in selected:
             await asyncio.sleep(0)
             if not len(samples.times):
@@ -156,7 +156,7 @@ class Evaluation:
         else:
             until = self._shifted_times(node, times)
             selected = await self._subquery(node, until, length)
-        self._count(len(selected) * len(times))
+        self._count_values(len(selected) * len(times))
         result = []
         for labels, samples in selected:
             await asyncio.sleep(0)
@@ -184,18 +184,18 @@ class Evaluation:
         left, right = await self._value(node.lhs, times), await self._value(node.rhs, times)
         matching = _matching_of(node.modifier)
         if isinstance(left, list) and isinstance(right, list):
-            if operation in binary_operators.SETS:
+            if operation in binary_operators.SET_OPERATORS:
                 return binary_operators.apply_set_operator(operation, left, right, matching)
             return binary_operators.apply_to_vectors(operation, left, right, matching)
         assert not isinstance(left, str)
         assert not isinstance(right, str)
         if isinstance(left, list):
-            return binary_operators.with_number(
-                operation, left, np.asarray(right), first=False, as_flag=matching.as_flag
+            return binary_operators.apply_with_scalar(
+                operation, left, np.asarray(right), first=False, return_bool=matching.return_bool
             )
         if isinstance(right, list):
-            return binary_operators.with_number(
-                operation, right, left, first=True, as_flag=matching.as_flag
+            return binary_operators.apply_with_scalar(
+                operation, right, left, first=True, return_bool=matching.return_bool
             )
         return binary_operators.apply_to_scalars(operation, left, right)
 
@@ -206,16 +206,16 @@ class Evaluation:
         modifier = node.modifier
         without = modifier is not None and modifier.type == parser.AggModifierType.Without
         labels = None if modifier is None else modifier.labels
-        return aggregation.aggregated(str(node.op), rows, labels, parameter, without=without)
+        return aggregation.aggregate(str(node.op), rows, labels, parameter, without=without)
 
     async def _call(self, node: Any, times: Times) -> Value:
         name, arguments = node.func.name, list(node.args)
         if name in range_functions.FUNCTIONS:
-            return await self._over_ranges(name, arguments, times)
+            return await self._call_range_function(name, arguments, times)
         if name in {"absent", "absent_over_time"}:
             return await self._absent(name, arguments[0], times)
-        if name == "timestamp" and isinstance(_bare(arguments[0]), parser.VectorSelector):
-            rows = await self._latest(_bare(arguments[0]), times, when=True)
+        if name == "timestamp" and isinstance(_strip_parens(arguments[0]), parser.VectorSelector):
+            rows = await self._latest(_strip_parens(arguments[0]), times, when=True)
             return merge_rows(
                 [row._replace(labels=without_name(row.labels)) for row in rows],
                 functions.DUPLICATE_LABELS_ERROR,
@@ -223,17 +223,19 @@ class Evaluation:
         argument_values = [await self._value(argument, times) for argument in arguments]
         return _call_function(name, argument_values, times)
 
-    async def _over_ranges(self, name: str, arguments: list[Any], times: Times) -> list[Row]:
+    async def _call_range_function(
+        self, name: str, arguments: list[Any], times: Times
+    ) -> list[Row]:
         numbers, ranges = [], []
         for argument in arguments:
-            if isinstance(_bare(argument), parser.MatrixSelector | parser.SubqueryExpr):
+            if isinstance(_strip_parens(argument), parser.MatrixSelector | parser.SubqueryExpr):
                 ranges = await self.ranges(argument, times)
             else:
                 numbers.append(await self.number(argument, times))
         result = []
         for labels, window in ranges:
             parts = []
-            for part in range_functions.in_slices(name, window, *numbers):
+            for part in range_functions.apply_in_slices(name, window, *numbers):
                 parts.append(part)
                 await asyncio.sleep(0)
             values, present = (np.concatenate(arrays) for arrays in zip(*parts, strict=True))
@@ -276,7 +278,7 @@ def _call_function(name: str, arguments: list[Value], times: Times) -> Value:
     if name == "scalar":
         return functions.scalar_of(rows, steps)
     if name in {"sort", "sort_desc"}:
-        return functions.ordered(rows, descending=name == "sort_desc")
+        return functions.sort_rows(rows, descending=name == "sort_desc")
     if name == "timestamp":
         return merge_rows(
             [Row(without_name(row.labels), seconds, row.present) for row in rows],
@@ -286,13 +288,13 @@ def _call_function(name: str, arguments: list[Value], times: Times) -> Value:
         return functions.histogram_quantiles(numbers[0], rows)
     if name == "label_replace":
         label, template, source, text = texts
-        return functions.label_replaced(rows, label, template, source, text)
+        return functions.label_replace(rows, label, template, source, text)
     if name == "label_join":
-        return functions.label_joined(rows, *texts)
+        return functions.label_join(rows, *texts)
     return functions.elementwise(name, rows, numbers)
 
 
-def _bare(node: Any) -> Any:
+def _strip_parens(node: Any) -> Any:
     while isinstance(node, parser.ParenExpr):
         node = node.expr
     return node
@@ -310,7 +312,7 @@ def _negative(value: Value) -> Value:
 
 def _absent_labels(node: Any) -> Labels:
     """Return the labels that a selector constrains with a single equality matcher."""
-    node = _bare(node)
+    node = _strip_parens(node)
     if isinstance(node, parser.MatrixSelector):
         node = node.vector_selector
     if not isinstance(node, parser.VectorSelector):
@@ -342,5 +344,5 @@ def _matching_of(modifier: Any) -> binary_operators.Matching:
         on=clause is not None and clause.type == parser.LabelModifierType.Include,
         many=next((side for kind, side in sides if kind == modifier.card), ""),
         included=tuple(modifier.group_labels or ()),
-        as_flag=modifier.return_bool,
+        return_bool=modifier.return_bool,
     )

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from meterd.promql.errors import QueryError
-from meterd.promql.pattern import pattern_of
+from meterd.promql.pattern import compile_pattern
 from meterd.promql.vector import (
     Flags,
     Floats,
@@ -38,7 +38,7 @@ def _clamped(values: Floats, low: Floats, high: Floats) -> Floats:
     )
 
 
-ELEMENTS: Mapping[str, Callable[..., Floats]] = {
+ELEMENTWISE: Mapping[str, Callable[..., Floats]] = {
     "abs": np.abs,
     "acos": np.arccos,
     "acosh": np.arccosh,
@@ -69,7 +69,7 @@ ELEMENTS: Mapping[str, Callable[..., Floats]] = {
 }
 
 
-def _part(unit: str, within: str) -> Callable[[Floats], Floats]:
+def _calendar_part(unit: str, within: str) -> Callable[[Floats], Floats]:
     """Return a function that counts the `unit`s elapsed in the current `within` unit."""
 
     def count(seconds: Floats) -> Floats:
@@ -88,20 +88,20 @@ def _days_in_month(seconds: Floats) -> Floats:
 
 # Calendar functions, which take seconds since 1970 UTC.
 CALENDAR: Mapping[str, Callable[[Floats], Floats]] = {
-    "day_of_month": lambda seconds: _part("D", "M")(seconds) + 1,
+    "day_of_month": lambda seconds: _calendar_part("D", "M")(seconds) + 1,
     "day_of_week": lambda seconds: (np.floor(seconds / 86400) + 4) % 7,
-    "day_of_year": lambda seconds: _part("D", "Y")(seconds) + 1,
+    "day_of_year": lambda seconds: _calendar_part("D", "Y")(seconds) + 1,
     "days_in_month": _days_in_month,
-    "hour": _part("h", "D"),
-    "minute": _part("m", "h"),
-    "month": lambda seconds: _part("M", "Y")(seconds) + 1,
+    "hour": _calendar_part("h", "D"),
+    "minute": _calendar_part("m", "h"),
+    "month": lambda seconds: _calendar_part("M", "Y")(seconds) + 1,
     "year": lambda seconds: (
         seconds.astype("datetime64[s]").astype("datetime64[Y]").astype(np.float64) + 1970
     ),
 }
 
 
-def label_replaced(
+def label_replace(
     rows: Sequence[Row], label: str, template: str, source: str, text: str
 ) -> list[Row]:
     """Implement `label_replace`.
@@ -112,7 +112,7 @@ def label_replaced(
     Raises:
         QueryError: The pattern or label is invalid, or two results have the same labels.
     """
-    pattern = pattern_of(text)
+    pattern = compile_pattern(text)
     _check_label(label, "label_replace")
     result = []
     for row in rows:
@@ -120,12 +120,14 @@ def label_replaced(
         result.append(
             row
             if match is None
-            else row._replace(labels=_set(row.labels, label, _expanded(template, match)))
+            else row._replace(
+                labels=_with_label(row.labels, label, _expand_template(template, match))
+            )
         )
     return merge_rows(result, DUPLICATE_LABELS_ERROR)
 
 
-def _expanded(template: str, match: Any) -> str:
+def _expand_template(template: str, match: Any) -> str:
     def part(reference: re.Match[str]) -> str:
         if reference[1]:
             return "$"
@@ -138,7 +140,7 @@ def _expanded(template: str, match: Any) -> str:
     return REFERENCE.sub(part, template)
 
 
-def _set(labels: Labels, name: str, value: str) -> Labels:
+def _with_label(labels: Labels, name: str, value: str) -> Labels:
     if len(value) > LABEL_CHARS_MAX:
         raise QueryError(f"a label value can have at most {LABEL_CHARS_MAX} characters")
     rest = {key: label_value for key, label_value in labels.items() if key != name}
@@ -150,7 +152,7 @@ def _check_label(name: str, function: str) -> None:
         raise QueryError(f"invalid destination label name in {function}(): {name[:100]}")
 
 
-def label_joined(rows: Sequence[Row], label: str, separator: str, *sources: str) -> list[Row]:
+def label_join(rows: Sequence[Row], label: str, separator: str, *sources: str) -> list[Row]:
     """Implement `label_join`: set `label` to the joined values of the `sources` labels.
 
     Raises:
@@ -159,7 +161,7 @@ def label_joined(rows: Sequence[Row], label: str, separator: str, *sources: str)
     _check_label(label, "label_join")
     joined = [
         row._replace(
-            labels=_set(
+            labels=_with_label(
                 row.labels, label, separator.join(row.labels.get(source, "") for source in sources)
             )
         )
@@ -177,7 +179,7 @@ def scalar_of(rows: Sequence[Row], steps: int) -> Floats:
     return np.where(present.sum(0) == 1, total, np.nan)
 
 
-def ordered(rows: Sequence[Row], *, descending: bool) -> list[Row]:
+def sort_rows(rows: Sequence[Row], *, descending: bool) -> list[Row]:
     """Sort rows by value for an instant query. Range query results stay unsorted."""
     if not rows or len(rows[0].values) != 1:
         return list(rows)
@@ -253,7 +255,7 @@ def elementwise(name: str, rows: Sequence[Row], numbers: Sequence[Floats]) -> li
     Raises:
         QueryError: The function is unsupported, or two results have the same labels.
     """
-    function = ELEMENTS.get(name) or CALENDAR.get(name)
+    function = ELEMENTWISE.get(name) or CALENDAR.get(name)
     if function is None:
         raise QueryError(f"the function {name} is not supported", "bad_data")
     if name == "clamp":

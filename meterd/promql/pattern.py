@@ -9,7 +9,7 @@ import re2
 from meterd.promql.errors import BAD_DATA, QueryError
 
 
-def pattern_of(text: str) -> Any:
+def compile_pattern(text: str) -> Any:
     """Compile a regular expression that is anchored at both ends.
 
     Raises:

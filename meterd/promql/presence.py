@@ -36,7 +36,9 @@ async def present(points: Points, request: Any) -> list[str]:
     return [name for name in query.metric_ids if name in present_ids]
 
 
-async def _with_points(points: Points, metric_ids: set[str], start_ns: int, stop_ns: int) -> set[str]:
+async def _with_points(
+    points: Points, metric_ids: set[str], start_ns: int, stop_ns: int
+) -> set[str]:
     """Return the metrics with a point in the range.
 
     The search runs backwards in doubling intervals, because most metrics have a point in the first

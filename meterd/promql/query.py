@@ -20,13 +20,15 @@ QUERY_CHARS_MAX = 16_384
 DEPTH_MAX = 50  # Maximum nesting of parentheses.
 # Maximum number of operators. The parser recurses for each one, and a stack overflow kills the
 # process.
-SIGNS_MAX = 1000
+OPERATORS_MAX = 1000
 LEVELS_MAX = 100  # Maximum nesting of expressions.
 TIME_MS_MAX = 1 << 53
-TEXT = re.compile(r"""\"(?:[^\\"]|\\.)*\"|'(?:[^\\']|\\.)*'|`[^`]*`|\#[^\n]*""", re.DOTALL)
+STRING_OR_COMMENT = re.compile(
+    r"""\"(?:[^\\"]|\\.)*\"|'(?:[^\\']|\\.)*'|`[^`]*`|\#[^\n]*""", re.DOTALL
+)
 OPERATOR = re.compile(r"[-+*/%^<>=!~]|\b(?:and|or|unless|atan2)\b", re.IGNORECASE)
 SUBQUERY_STEP_MS = 60_000  # Default subquery step, as in Prometheus.
-SIGNS = (  # A list of pairs, because the operators are not hashable.
+MATCH_OPERATORS = (  # A list of pairs, because the operators are not hashable.
     (parser.MatchOp.Equal, "="),
     (parser.MatchOp.NotEqual, "!="),
     (parser.MatchOp.Re, "=~"),
@@ -73,16 +75,18 @@ def parse_query(text: str) -> Any:
     """
     if len(text) > QUERY_CHARS_MAX:
         raise QueryError(f"a query can have at most {QUERY_CHARS_MAX} characters", "bad_data")
-    stripped = TEXT.sub('""', text)  # Ignore parentheses and operators in strings and comments.
+    stripped = STRING_OR_COMMENT.sub(
+        '""', text
+    )  # Ignore parentheses and operators in strings and comments.
     if _depth(stripped) > DEPTH_MAX:
         raise QueryError(f"a query can have at most {DEPTH_MAX} levels of nesting", "bad_data")
-    if sum(1 for _ in OPERATOR.finditer(stripped)) > SIGNS_MAX:
-        raise QueryError(f"a query can have at most {SIGNS_MAX} operator symbols", "bad_data")
+    if sum(1 for _ in OPERATOR.finditer(stripped)) > OPERATORS_MAX:
+        raise QueryError(f"a query can have at most {OPERATORS_MAX} operator symbols", "bad_data")
     try:
         root = parser.parse(text)
     except ValueError as error:
         raise QueryError(f'invalid parameter "query": {error}', "bad_data") from None
-    _check(root)
+    _check_limits(root)
     return root
 
 
@@ -95,7 +99,7 @@ def _depth(text: str) -> int:
     return deepest
 
 
-def _check(root: Any) -> None:
+def _check_limits(root: Any) -> None:
     """Raise QueryError if the tree is too deep or has an out-of-range time."""
     level = [root]
     for _ in range(LEVELS_MAX):
@@ -145,14 +149,14 @@ def selector_of(node: Any) -> Selector:
     if node.matchers.or_matchers:
         raise QueryError("`or` between matchers is not supported", "bad_data")
     matchers = [
-        Matcher(matcher.name, _sign(matcher.op), matcher.value)
+        Matcher(matcher.name, _operator_symbol(matcher.op), matcher.value)
         for matcher in node.matchers.matchers
     ]
     return ((Matcher(NAME, "=", node.name),) if node.name else ()) + tuple(matchers)
 
 
-def _sign(operator: Any) -> str:
-    return next(sign for match_op, sign in SIGNS if match_op == operator)
+def _operator_symbol(operator: Any) -> str:
+    return next(sign for match_op, sign in MATCH_OPERATORS if match_op == operator)
 
 
 def fixed_ms(node: Any, start_ms: int, end_ms: int) -> int | None:

@@ -17,7 +17,9 @@ from meterd.promql.summation import Extended, corrected_sums, to_doubles
 from meterd.promql.vector import Flags, Floats, Times
 
 SAMPLES_MAX = 50_000_000  # Samples that one function may process, as in Prometheus.
-SMOOTHED_MAX = 2_000_000  # Limit for `holt_winters`, which processes samples sequentially.
+HOLT_WINTERS_SAMPLES_MAX = (
+    2_000_000  # Limit for `holt_winters`, which processes samples sequentially.
+)
 SLICE_SAMPLES = 200_000  # Samples in all windows of one slice, excluding its first window.
 WINDOW_SAMPLES = 500  # Fixed overhead of a window, expressed in samples.
 # Stale marker: the value that a scraper writes when a series ends.
@@ -43,7 +45,7 @@ class Windows(NamedTuple):
     end: Times
     since: Times
     until: Times
-    asked: Times  # Evaluation times of the steps, not shifted by any offset.
+    step_times: Times  # Evaluation times of the steps, not shifted by any offset.
 
 
 Result = tuple[Floats, Flags]
@@ -166,7 +168,7 @@ def _quantile(windows: Windows, phi: Floats) -> Result:
     return result, present
 
 
-def _changed(windows: Windows, change: Flags) -> Result:
+def _count_flagged(windows: Windows, change: Flags) -> Result:
     """Count the flagged samples in each window, excluding its first sample."""
     present = windows.end > windows.start
     if not present.any():
@@ -179,12 +181,12 @@ def _changed(windows: Windows, change: Flags) -> Result:
 def _changes(windows: Windows) -> Result:
     values = windows.samples.values
     both_nan = np.isnan(values[1:]) & np.isnan(values[:-1])
-    return _changed(windows, (values[1:] != values[:-1]) & ~both_nan)
+    return _count_flagged(windows, (values[1:] != values[:-1]) & ~both_nan)
 
 
 def _resets(windows: Windows) -> Result:
     values = windows.samples.values
-    return _changed(windows, values[1:] < values[:-1])
+    return _count_flagged(windows, values[1:] < values[:-1])
 
 
 def _extrapolated(windows: Windows, *, is_counter: bool, is_rate: bool) -> Result:
@@ -251,7 +253,7 @@ def _idelta(windows: Windows) -> Result:
     return _between_last_two(windows, is_rate=False)
 
 
-def _line(windows: Windows, *, ahead_s: Floats | None) -> Result:
+def _linear_fit(windows: Windows, *, ahead_s: Floats | None) -> Result:
     """Return each window's regression slope, or its prediction `ahead_s` ahead.
 
     The prediction is relative to the time of the step.
@@ -261,7 +263,7 @@ def _line(windows: Windows, *, ahead_s: Floats | None) -> Result:
     for step in np.flatnonzero(present):
         part = slice(windows.start[step], windows.end[step])
         times, values = windows.samples.times[part], windows.samples.values[part]
-        origin = times[0] if ahead_s is None else windows.asked[step]
+        origin = times[0] if ahead_s is None else windows.step_times[step]
         slope, level = _regression((times - origin) / 1000, values)
         result[step] = slope if ahead_s is None else slope * ahead_s[step] + level
     return result, present
@@ -277,14 +279,14 @@ def _regression(seconds: Floats, values: Floats) -> tuple[float, float]:
 
 
 def _derivative(windows: Windows) -> Result:
-    return _line(windows, ahead_s=None)
+    return _linear_fit(windows, ahead_s=None)
 
 
-def _predicted(windows: Windows, ahead_s: Floats) -> Result:
-    return _line(windows, ahead_s=ahead_s)
+def _predict_linear(windows: Windows, ahead_s: Floats) -> Result:
+    return _linear_fit(windows, ahead_s=ahead_s)
 
 
-def _smoothed(windows: Windows, level_factor: Floats, trend_factor: Floats) -> Result:
+def _holt_winters(windows: Windows, level_factor: Floats, trend_factor: Floats) -> Result:
     """Apply double exponential smoothing."""
     for name, factor in (("smoothing", level_factor), ("trend", trend_factor)):
         if not ((factor > 0) & (factor < 1)).all():
@@ -309,14 +311,14 @@ FUNCTIONS: Mapping[str, Callable[..., Result]] = {
     "count_over_time": _count,
     "delta": _delta,
     "deriv": _derivative,
-    "holt_winters": _smoothed,
+    "holt_winters": _holt_winters,
     "idelta": _idelta,
     "increase": _increase,
     "irate": _irate,
     "last_over_time": _last,
     "max_over_time": lambda windows: _reduced(np.fmax, windows),
     "min_over_time": lambda windows: _reduced(np.fmin, windows),
-    "predict_linear": _predicted,
+    "predict_linear": _predict_linear,
     "present_over_time": _present,
     "quantile_over_time": _quantile,
     "rate": _rate,
@@ -334,7 +336,7 @@ PER_WINDOW_FUNCTIONS = frozenset(
 )
 
 
-def in_slices(name: str, windows: Windows, *numbers: Floats) -> Iterator[Result]:
+def apply_in_slices(name: str, windows: Windows, *numbers: Floats) -> Iterator[Result]:
     """Apply a range function in slices of steps, so that no slice takes long.
 
     Raises:
@@ -344,18 +346,20 @@ def in_slices(name: str, windows: Windows, *numbers: Floats) -> Iterator[Result]
         yield FUNCTIONS[name](windows, *numbers)
         return
     counts = windows.end - windows.start
-    if name == "holt_winters" and int(counts.sum()) > SMOOTHED_MAX:
+    if name == "holt_winters" and int(counts.sum()) > HOLT_WINTERS_SAMPLES_MAX:
         raise QueryError(
-            f"this function can process at most {SMOOTHED_MAX} samples: narrow the query"
+            f"this function can process at most {HOLT_WINTERS_SAMPLES_MAX} samples: narrow the query"
         )
     slices = np.cumsum(np.where(counts, counts + WINDOW_SAMPLES, 0)) // SLICE_SAMPLES
     edges = [0, *(np.flatnonzero(np.diff(slices)) + 1).tolist(), len(counts)]
     for first, end in pairwise(edges):
         steps = slice(first, end)
-        yield FUNCTIONS[name](_part(windows, steps), *(parameter[steps] for parameter in numbers))
+        yield FUNCTIONS[name](
+            _slice_windows(windows, steps), *(parameter[steps] for parameter in numbers)
+        )
 
 
-def _part(windows: Windows, steps: slice) -> Windows:
+def _slice_windows(windows: Windows, steps: slice) -> Windows:
     """Return the windows of a slice of steps, with only the samples that they need."""
     samples, start, end, *times = windows
     low, high = int(start[steps].min()), int(end[steps].max())

@@ -8,7 +8,7 @@ from decimal import Decimal
 EXACT_INTEGER_MAX = 1 << 53
 
 
-def number_text(value: float) -> str:
+def format_number(value: float) -> str:
     """Format a number as the shortest round-trip decimal, without an exponent.
 
     Examples: "0.1", "100000000000000000000", "+Inf", "NaN".

@@ -28,12 +28,12 @@ from meterd.collection.resource_registry import METRICS, RESOURCES
 from meterd.samples import view
 from meterd.samples.messages import (
     NEWEST,
-    SUMMED,
+    STATISTICS,
     NewestRequest,
     PointStatistics,
     StatisticsRequest,
 )
-from meterd.samples.selection import END_US, Selection, limit_of, selection
+from meterd.samples.selection import END_US, Selection, limit_of, parse_selection
 from meterd.service import Service
 
 PREFIX = "/metering"
@@ -77,7 +77,7 @@ class Samples:
             Route("GET", "/v2/resources", "list resource", self.resources),
             Route("GET", "/v2/resources/{resource_id}", "get resource", self.resource),
             Route("GET", "/v2/meters", "list metric", self.meters),
-            Route("GET", "/v2/meters/{name}", "get measures", self.old_samples),
+            Route("GET", "/v2/meters/{name}", "get measures", self.legacy_samples),
             Route("POST", "/v2/meters/{name}", OWN, self.post),
             Route("GET", "/v2/meters/{name}/statistics", "get measures", self.statistics),
             Route("GET", "/v2/samples", "get measures", self.samples),
@@ -100,14 +100,17 @@ class Samples:
 
     async def resources(self, call: ApiRequest) -> list[Row]:
         """List the resources that existed in the time range, with links to their meters."""
-        selected = selection(call, "limit", "meter_links")
+        selected = parse_selection(call, "limit", "meter_links")
         links = call.query.boolean("meter_links") is not False
         return await self._resources(call, _active_in_range(selected), limit_of(call), links=links)
 
     async def resource(self, call: ApiRequest) -> Row:
         """Return one resource by its ID."""
         name = call.variables["resource_id"]
-        conditions = [*_active_in_range(selection(call)), RESOURCES.c.original_resource_id == name]
+        conditions = [
+            *_active_in_range(parse_selection(call)),
+            RESOURCES.c.original_resource_id == name,
+        ]
         return _first_or_404(
             call, await self._resources(call, conditions, 1, links=True), "Resource", name
         )
@@ -136,7 +139,10 @@ class Samples:
 
     async def meters(self, call: ApiRequest) -> list[Row]:
         """List the meters of each resource, or each meter name once if `unique` is set."""
-        conditions, limit = _active_in_range(selection(call, "limit", "unique")), limit_of(call)
+        conditions, limit = (
+            _active_in_range(parse_selection(call, "limit", "unique")),
+            limit_of(call),
+        )
         if not call.query.flag("unique"):
             meter_rows = await self._rows(METERS.where(*conditions).order_by(*ORDER).limit(limit))
             return [view.meter(row) for row in meter_rows]
@@ -147,7 +153,7 @@ class Samples:
             for row in await self._rows(names.distinct().order_by(METRICS.c.name).limit(limit))
         ]
 
-    async def _selected(self, call: ApiRequest, selected: Selection) -> dict[str, Row]:
+    async def _select_meters(self, call: ApiRequest, selected: Selection) -> dict[str, Row]:
         """Return the selected meters by metric ID, or raise a 400 fault if too many."""
         statement = METERS.where(*selected.conditions).order_by(*ORDER).limit(METERS_MAX + 1)
         if "name" in call.variables:
@@ -158,7 +164,7 @@ class Samples:
         return {row["metric_id"]: row for row in meter_rows}
 
     async def _newest(self, call: ApiRequest, selected: Selection, limit: int) -> list[Row]:
-        meters = await self._selected(call, selected)
+        meters = await self._select_meters(call, selected)
         request = NewestRequest(
             list(meters), selected.start_us * 1000, selected.stop_us * 1000, limit
         )
@@ -167,15 +173,15 @@ class Samples:
 
     async def samples(self, call: ApiRequest) -> list[Row]:
         """List samples, newest first."""
-        return await self._newest(call, selection(call, "limit"), limit_of(call))
+        return await self._newest(call, parse_selection(call, "limit"), limit_of(call))
 
-    async def old_samples(self, call: ApiRequest) -> list[Row]:
+    async def legacy_samples(self, call: ApiRequest) -> list[Row]:
         """List the samples of one meter in the legacy sample format."""
-        return [view.old_sample(sample) for sample in await self.samples(call)]
+        return [view.legacy_sample(sample) for sample in await self.samples(call)]
 
     async def sample(self, call: ApiRequest) -> Row:
         """Return one sample. Its ID encodes the metric ID and the timestamp."""
-        name, conditions = call.variables["sample_id"], selection(call).conditions
+        name, conditions = call.variables["sample_id"], parse_selection(call).conditions
         parts, matches = SAMPLE.fullmatch(name), list[Row]()
         if parts is not None and (time_us := int(parts[2]) // 1000) < END_US:
             selected = Selection([*conditions, METRICS.c.id == parts[1]], time_us, time_us + 1)
@@ -188,14 +194,17 @@ class Samples:
 
     async def statistics(self, call: ApiRequest) -> list[Row]:
         """Return the statistics of one meter, by group and period."""
-        selected = selection(call, "groupby", "period", "aggregate.func")
+        selected = parse_selection(call, "groupby", "period", "aggregate.func")
         period_s = integer(0, YEAR_S)("period", call.query.get("period") or "0")
         group_by, functions = (
             _query_values(call, "groupby", GROUPS),
             _query_values(call, "aggregate.func", view.FUNCTIONS),
         )
-        meters = await self._selected(call, selected)
-        keys = {name: tuple(view.owner(row)[field] for field in group_by) for name, row in meters.items()}
+        meters = await self._select_meters(call, selected)
+        keys = {
+            name: tuple(view.owner(row)[field] for field in group_by)
+            for name, row in meters.items()
+        }
         groups = {key: number for number, key in enumerate(dict.fromkeys(keys.values()))}
         numbers = {name: groups[key] for name, key in keys.items()}
         span_ns = selected.start_us * 1000, selected.stop_us * 1000
@@ -205,7 +214,9 @@ class Samples:
         return [
             view.statistics(PointStatistics(*stats), start_ns, period_s, functions)
             | {"groupby": group_fields[group], "unit": unit}
-            for group, start_ns, stats in await self._service.measures.calculate(SUMMED, request)
+            for group, start_ns, stats in await self._service.measures.calculate(
+                STATISTICS, request
+            )
         ]
 
 
@@ -231,19 +242,19 @@ def _query_values(call: ApiRequest, name: str, allowed: Sequence[str]) -> list[s
 def _first_or_404(call: ApiRequest, matches: Sequence[Row], kind: str, name: str) -> Row:
     """Return the first match, or raise 404, which also covers other projects' items."""
     if not matches:
-        call.absence_is_open = True
+        call.not_found_is_public = True
         raise Fault(404, f"{kind} {name[:80]} Not Found")
     return matches[0]
 
 
-def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
+def create_app(service: Service, authenticate: Authenticate, address: str) -> App:
     """Create the Ceilometer API application.
 
     `address` (`http://host:port`) is the base URL to use when a request does not specify one.
     """
     return App(
         service.env,
-        RouteTable(Samples(service).routes(), not_built=NOT_IMPLEMENTED),
+        RouteTable(Samples(service).routes(), unimplemented=NOT_IMPLEMENTED),
         prefix=PREFIX,
         policy=service.metric_policy,
         authenticate=authenticate,

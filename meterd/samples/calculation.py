@@ -52,26 +52,28 @@ async def statistics(points: Points, request: Any) -> list[tuple[int, int, Point
     origin_ns = query.start_ns
     # Without a start time, the periods begin at the first sample.
     if query.period_ns and not origin_ns:
-        firsts = [int(series.timestamps[0]) async for _, series in _each(points, query)]
+        firsts = [int(series.timestamps[0]) async for _, series in _iter_series(points, query)]
         origin_ns = min(firsts, default=0)
     totals: dict[tuple[int, int], PointStatistics] = {}
-    async for group, series in _each(points, query):
+    async for group, series in _iter_series(points, query):
         periods = _periods(series, origin_ns, query.period_ns)
         size = len(series.values) * (PERIOD_COST if query.period_ns else 1)
         for start_ns, stats in await run_in_thread(size, list, periods):
             before = totals.get((group, start_ns))
-            totals[group, start_ns] = stats if before is None else _joined(before, stats)
-        _check(len(totals))
+            totals[group, start_ns] = stats if before is None else _merge_statistics(before, stats)
+        _check_period_count(len(totals))
     return [(*key, totals[key]) for key in sorted(totals)]
 
 
-def _check(rows: int) -> None:
+def _check_period_count(rows: int) -> None:
     if rows > ROWS_MAX:
         message = f"More than {ROWS_MAX} periods: request a shorter time range or a longer period."
         raise Refused("TooMany", message)
 
 
-async def _each(points: Points, query: StatisticsRequest) -> AsyncIterator[tuple[int, Series]]:
+async def _iter_series(
+    points: Points, query: StatisticsRequest
+) -> AsyncIterator[tuple[int, Series]]:
     count = 0
     for name, group in query.groups.items():
         series = (await points.read([name], query.start_ns, query.stop_ns)).get(name, EMPTY_SERIES)
@@ -95,7 +97,7 @@ def _periods(
     times, values = series
     numbers = (times - origin_ns) // period_ns if period_ns else np.zeros(len(times), np.int64)
     starts = np.flatnonzero(np.diff(numbers, prepend=-1)).tolist()
-    _check(len(starts))
+    _check_period_count(len(starts))
     for low, high in zip(starts, [*starts[1:], len(times)], strict=True):
         period_values, span = values[low:high], (int(times[low]), int(times[high - 1]))
         aggregates = (
@@ -109,11 +111,13 @@ def _periods(
         yield origin_ns + int(numbers[low]) * period_ns, stats
 
 
-def _joined(a: PointStatistics, b: PointStatistics) -> PointStatistics:
+def _merge_statistics(a: PointStatistics, b: PointStatistics) -> PointStatistics:
     """Merge two summaries with the parallel variance formula of Chan, Golub and LeVeque."""
     count = a.samples + b.samples
     mean_delta = a.total / a.samples - b.total / b.samples
-    squares = math.fsum((a.squares, b.squares, mean_delta * mean_delta * a.samples * b.samples / count))
+    squares = math.fsum(
+        (a.squares, b.squares, mean_delta * mean_delta * a.samples * b.samples / count)
+    )
     span = min(a.first_ns, b.first_ns), max(a.last_ns, b.last_ns)
     return PointStatistics(
         count,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-NEWEST, SUMMED = "samples.newest", "samples.statistics"
+NEWEST, STATISTICS = "samples.newest", "samples.statistics"
 
 
 class NewestRequest(NamedTuple):

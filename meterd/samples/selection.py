@@ -40,7 +40,7 @@ class Selection(NamedTuple):
     stop_us: int
 
 
-def selection(call: ApiRequest, *allowed: str) -> Selection:
+def parse_selection(call: ApiRequest, *allowed: str) -> Selection:
     """Return the selection of a request, limited to data visible in the Metric API.
 
     `allowed` names the query arguments that are accepted in addition to `q.*`.

@@ -62,7 +62,7 @@ def sample(row: Row, time_ns: int, value: float) -> Row:
     return owner(row) | meter_fields | times | sample_fields
 
 
-def old_sample(sample_body: Row) -> Row:
+def legacy_sample(sample_body: Row) -> Row:
     """Rename a sample's fields to the legacy names of `/v2/meters/{name}`."""
     names = {name: f"counter_{name}" for name in ("type", "unit", "volume")}
     names |= {"meter": "counter_name", "id": "message_id", "metadata": "resource_metadata"}
@@ -74,8 +74,8 @@ def statistics(
 ) -> Row:
     """Format the statistics of one period.
 
-    If `period_s` is 0, the period runs from the first sample to the last. The functions in `functions`
-    are also reported under `aggregate`.
+    If `period_s` is 0, the period runs from the first sample to the last. The functions in
+    `functions` are also reported under `aggregate`.
     """
     count = stats.samples
     aggregates = {"count": count, "sum": stats.total, "avg": stats.total / count}
@@ -87,6 +87,10 @@ def statistics(
     body: Row = {name: time_text(ns // 1000) for name, ns in zip(names, span + period, strict=True)}
     body |= {"period": period_s, "duration": (span[1] - span[0]) / SECOND_NS}
     body |= {
-        name: aggregates[name] for name in functions or DEFAULT_FUNCTIONS if name in DEFAULT_FUNCTIONS
+        name: aggregates[name]
+        for name in functions or DEFAULT_FUNCTIONS
+        if name in DEFAULT_FUNCTIONS
     }
-    return body | ({"aggregate": {name: aggregates[name] for name in functions}} if functions else {})
+    return body | (
+        {"aggregate": {name: aggregates[name] for name in functions}} if functions else {}
+    )

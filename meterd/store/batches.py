@@ -25,7 +25,7 @@ from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, RingstackError
 from core.telemetry.batches import digest
 from meterd.contract import SignedBatch
-from store.concurrent import each
+from store.concurrent import map_concurrently
 from store.contract import Store
 from volume.objects import StoreObjects
 
@@ -37,7 +37,7 @@ POLL_INTERVAL_S = 900.0
 JOINED_MIN, JOINED_MAX = 240, 1440
 JOINED_BYTES_MAX = 32 << 20
 OVERLAPPING_MAX = 3  # A host resends its last batch, and two processes may join the same batches.
-LISTED_MAX = 1000
+LIST_PAGE_SIZE = 1000
 CONCURRENCY = 8
 SECOND_US = 1_000_000
 NAME = re.compile(r"[0-9a-f]{12}-[0-9a-f]{16}-[0-9a-f]{16}")
@@ -97,7 +97,9 @@ class RingBatches:
     async def hosts(self) -> list[str]:
         """Return the hosts that have archived batches."""
         containers: list[str] = []
-        while page := await self._objects.volumes(containers[-1] if containers else "", LISTED_MAX):
+        while page := await self._objects.volumes(
+            containers[-1] if containers else "", LIST_PAGE_SIZE
+        ):
             containers += page
         return [unquote(container) for container in containers]
 
@@ -130,7 +132,9 @@ class RingBatches:
             try:
                 raw = await self._body(container, NEW + batch_name)
             except NotFound:
-                later = [name async for name in self._names(container, JOINED) if name not in joined]
+                later = [
+                    name async for name in self._names(container, JOINED) if name not in joined
+                ]
                 joined += later
                 async for batch in self._read_joined(container, later, recent_names):
                     yield batch
@@ -147,7 +151,7 @@ class RingBatches:
         """Yield the batches of joined objects, skipping those that were already yielded."""
         for name in joined:
             try:
-                batches = await self._unpacked(container, name)
+                batches = await self._read_joined_object(container, name)
             except Corrupt as error:
                 log.error("batches of %s are damaged: %s", container, error.message)
                 batches = [(name.removeprefix(JOINED), b"")]
@@ -158,7 +162,7 @@ class RingBatches:
 
     async def _names(self, container: str, prefix: str) -> AsyncIterator[str]:
         after = ""
-        while names := await self._objects.names(container, prefix, after, LISTED_MAX):
+        while names := await self._objects.names(container, prefix, after, LIST_PAGE_SIZE):
             after = names[-1]
             for name in names:
                 yield name
@@ -167,7 +171,7 @@ class RingBatches:
         piece = await self._objects.find(container, name)
         return bytes(await self._objects.read(piece, 0, piece.size))
 
-    async def _unpacked(self, container: str, name: str) -> list[tuple[str, bytes]]:
+    async def _read_joined_object(self, container: str, name: str) -> list[tuple[str, bytes]]:
         """Return the names and bodies of the batches in a joined object, or raise Corrupt."""
         body = await self._body(container, name)
         try:
@@ -199,7 +203,7 @@ class RingBatches:
         names = [object_name async for object_name in self._names(container, NEW)][:JOINED_MAX]
         if len(names) < JOINED_MIN:
             return False
-        bodies = await each(names, partial(self._body, container), at_once=CONCURRENCY)
+        bodies = await map_concurrently(names, partial(self._body, container), at_once=CONCURRENCY)
         batches: list[tuple[str, bytes]] = []
         size = 0
         for name, raw in zip(names, bodies, strict=True):
@@ -209,10 +213,12 @@ class RingBatches:
             batches.append((name.removeprefix(NEW), raw))
         joined_name = JOINED + batches[0][0]
         try:
-            await self._objects.add(container, joined_name, msgspec.msgpack.encode(batches), "batches")
+            await self._objects.add(
+                container, joined_name, msgspec.msgpack.encode(batches), "batches"
+            )
         # Another process joined these batches, and may have crashed before deleting the originals.
         except PreconditionFailed:
-            batches = await self._unpacked(container, joined_name)
+            batches = await self._read_joined_object(container, joined_name)
         await self._remove(container, [NEW + name for name, _ in batches])
         return True
 
@@ -230,4 +236,4 @@ class RingBatches:
         await self._remove(container, old)
 
     async def _remove(self, container: str, names: Sequence[str]) -> None:
-        await each(names, partial(self._objects.remove, container), at_once=CONCURRENCY)
+        await map_concurrently(names, partial(self._objects.remove, container), at_once=CONCURRENCY)

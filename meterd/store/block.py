@@ -20,11 +20,13 @@ from pcodec import ChunkConfig, standalone
 from core.errors import Corrupt
 from core.limits import STRIPE_BYTES
 from meterd.points import Series
-from meterd.store.entry import KEY_BYTES, SUM
+from meterd.store.entry import CHECKSUM, KEY_BYTES
 
 BLOCK_BYTES_MAX = STRIPE_BYTES  # One blob, which supports range reads.
 CHUNK_POINTS_MAX = 16_384
-LEVEL = 4  # Compression level of pcodec. Level 8 takes five times as long and saves 2 %.
+COMPRESSION_LEVEL = (
+    4  # Compression level of pcodec. Level 8 takes five times as long and saves 2 %.
+)
 
 MAGIC = b"RSMB"
 # Magic, metric count and chunk count. A checksum of the whole index follows.
@@ -38,7 +40,7 @@ CHUNK = np.dtype(
         for field, kind in (("at", "<u4"), ("bytes", "<u4"), ("sum", "<u8"))
     ]
 )
-_CONFIG = ChunkConfig(compression_level=LEVEL)
+_CONFIG = ChunkConfig(compression_level=COMPRESSION_LEVEL)
 
 
 class Column(NamedTuple):
@@ -89,9 +91,9 @@ class BlockWriter:
     def __init__(self, bytes_max: int = BLOCK_BYTES_MAX) -> None:
         self.finished: list[Block] = []
         self._bytes_max = bytes_max
-        self._begin()
+        self._start_block()
 
-    def _begin(self) -> None:
+    def _start_block(self) -> None:
         self._body = bytearray()
         self._keys: list[bytes] = []
         self._metrics: list[tuple[int, int, bool]] = []
@@ -123,9 +125,9 @@ class BlockWriter:
         times = (
             self._encoded_columns[raw][1]
             if raw in self._encoded_columns
-            else _packed(part.timestamps)
+            else _compress(part.timestamps)
         )
-        values = _packed(part.values)
+        values = _compress(part.values)
         added_bytes = len(times) + len(values) + KEY_BYTES + METRIC.itemsize + CHUNK.itemsize
         if self._keys and self._size() + added_bytes > self._bytes_max:
             self.finish()
@@ -144,7 +146,7 @@ class BlockWriter:
 
     def _size(self) -> int:
         rows = len(self._keys) * (KEY_BYTES + METRIC.itemsize) + len(self._chunks) * CHUNK.itemsize
-        return len(self._body) + rows + TRAILER.size + SUM.size
+        return len(self._body) + rows + TRAILER.size + CHECKSUM.size
 
     def finish(self) -> None:
         """Complete the current block, if it is not empty, and append it to `finished`."""
@@ -153,15 +155,15 @@ class BlockWriter:
         index = b"".join(self._keys)
         index += np.array(self._metrics, METRIC).tobytes() + np.array(self._chunks, CHUNK).tobytes()
         index += TRAILER.pack(MAGIC, len(self._keys), len(self._chunks))
-        index += SUM.pack(xxhash.xxh3_64_intdigest(index))
+        index += CHECKSUM.pack(xxhash.xxh3_64_intdigest(index))
         points = sum(chunk[2] for chunk in self._chunks)
         self.finished.append(
             Block(bytes(self._body) + index, len(index), self._keys[0], self._keys[-1], points)
         )
-        self._begin()
+        self._start_block()
 
 
-def _packed(column: NDArray[Any]) -> bytes:
+def _compress(column: NDArray[Any]) -> bytes:
     packed: bytes = standalone.simple_compress(np.ascontiguousarray(column), _CONFIG)
     return packed
 
@@ -176,8 +178,8 @@ class Index:
             Corrupt: The index is damaged or has an unknown format. The message includes `name`.
         """
         raw = bytes(data)
-        body, end = raw[: -SUM.size], raw[-SUM.size :]
-        if len(body) < TRAILER.size or SUM.pack(xxhash.xxh3_64_intdigest(body)) != end:
+        body, end = raw[: -CHECKSUM.size], raw[-CHECKSUM.size :]
+        if len(body) < TRAILER.size or CHECKSUM.pack(xxhash.xxh3_64_intdigest(body)) != end:
             raise Corrupt("BadBlock", f"the index of {name} is damaged")
         magic, metrics, chunks = TRAILER.unpack_from(body, len(body) - TRAILER.size)
         if magic != MAGIC:
@@ -225,8 +227,8 @@ def series_of(chunk: Chunk, times: bytes, values: bytes, name: str) -> Series:
     for column, data in ((chunk.times, times), (chunk.values, values)):
         if len(data) != column.length or xxhash.xxh3_64_intdigest(data) != column.checksum:
             raise Corrupt("BadBlock", f"{name} is damaged at byte {column.start}")
-    return Series(_unpacked(times), _unpacked(values))
+    return Series(_decompress(times), _decompress(values))
 
 
-def _unpacked(data: bytes) -> Any:
+def _decompress(data: bytes) -> Any:
     return standalone.simple_decompress(data)

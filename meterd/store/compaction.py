@@ -18,9 +18,16 @@ from meterd.store.block import BlockWriter
 from meterd.store.head import Head
 from meterd.store.journal import CONTAINER, LOG, Journal, entry_name
 from meterd.store.manifest import BlockRef, Manifest, Run
-from meterd.store.merging import Part, add_head, add_part, grouped, merge_from, parts_of
-from meterd.store.reader import Columns, Located, Reader, Reference, decoded
-from store.concurrent import each
+from meterd.store.merging import (
+    Part,
+    add_head,
+    add_part,
+    batch_by_points,
+    first_run_to_merge,
+    parts_of,
+)
+from meterd.store.reader import BlockReader, ChunkRef, Columns, MetricLocation, decode_chunk
+from store.concurrent import map_concurrently
 from volume.objects import Objects
 
 log = logging.getLogger("ringstack.meter")
@@ -33,7 +40,7 @@ CLEANUP_INTERVAL_S = 600.0
 ORPHAN_AGE_US = 3600 * 1_000_000  # A block that is still unreferenced at this age is deleted.
 BLOCKS = "block/"
 METRICS_PER_BATCH = 1000
-LISTED_MAX = 1000
+LIST_PAGE_SIZE = 1000
 CONCURRENT_DELETES = 8
 
 
@@ -48,7 +55,7 @@ def is_due(head: Head, now_us: int) -> bool:
 class Compactor:
     """Background task that keeps the blocks few and large."""
 
-    def __init__(self, env: Env, objects: Objects, journal: Journal, reader: Reader) -> None:
+    def __init__(self, env: Env, objects: Objects, journal: Journal, reader: BlockReader) -> None:
         self._env = env
         self._objects = objects
         self._journal = journal
@@ -96,7 +103,7 @@ class Compactor:
             block_refs += await self._store(writer)
         writer.finish()
         run = Run((*block_refs, *await self._store(writer)))
-        return await self._journal.change(
+        return await self._journal.swap_manifest(
             manifest.with_sealed(run, head.last, self._env.wall_us()), tag
         )
 
@@ -106,7 +113,7 @@ class Compactor:
         Return False if no merge is needed or another process changed the manifest first.
         """
         manifest, tag = await self._journal.current()
-        start = merge_from([run.size for run in manifest.runs])
+        start = first_run_to_merge([run.size for run in manifest.runs])
         if start is None:
             return False
         writer, block_refs = BlockWriter(), []
@@ -115,7 +122,7 @@ class Compactor:
             block_refs += await self._store(writer)
         writer.finish()
         run = Run((*block_refs, *await self._store(writer)))
-        return await self._journal.change(
+        return await self._journal.swap_manifest(
             manifest.with_merged(start, run, self._env.wall_us()), tag
         )
 
@@ -126,13 +133,13 @@ class Compactor:
         after, now_ns = b"", self._env.wall_us() * 1000
         while keys := await self._reader.keys_after(runs, after, METRICS_PER_BATCH):
             after = keys[-1]
-            located = await self._reader.located(runs, keys)
+            located = await self._reader.locate(runs, keys)
             all_parts = (
                 part
                 for key in keys
                 for part in _located_parts(key, located[key], now_ns, oldest=oldest)
             )
-            for parts in grouped((part, _points(part)) for part in all_parts):
+            for parts in batch_by_points((part, _points(part)) for part in all_parts):
                 references = [reference for _, references in parts for reference in references]
                 yield parts, await self._reader.columns(references)
 
@@ -160,7 +167,7 @@ class Compactor:
         pruned = manifest.without_expired(now_us)
         garbage = _garbage_blocks(listed, manifest, pruned, now_us)
         if garbage or pruned.retired != manifest.retired:
-            if not await self._journal.change(pruned, tag):
+            if not await self._journal.swap_manifest(pruned, tag):
                 return  # Another process may have added one of these blocks to the manifest.
             await self._remove(garbage)
         end = entry_name(manifest.removable(now_us))
@@ -169,7 +176,7 @@ class Compactor:
     async def _names(self, prefix: str, end: str = "") -> AsyncIterator[str]:
         """Yield the object names with a prefix, up to and including `end` if it is set."""
         after = ""
-        while names := await self._objects.names(CONTAINER, prefix, after, LISTED_MAX):
+        while names := await self._objects.names(CONTAINER, prefix, after, LIST_PAGE_SIZE):
             after = names[-1]
             for name in names:
                 if end and name > end:
@@ -177,7 +184,9 @@ class Compactor:
                 yield name
 
     async def _remove(self, names: Iterable[str]) -> None:
-        await each(names, partial(self._objects.remove, CONTAINER), at_once=CONCURRENT_DELETES)
+        await map_concurrently(
+            names, partial(self._objects.remove, CONTAINER), at_once=CONCURRENT_DELETES
+        )
 
 
 def _garbage_blocks(listed: Iterable[str], old: Manifest, new: Manifest, now_us: int) -> list[str]:
@@ -195,11 +204,11 @@ def _created_us(name: str) -> int:
     return int(name.removeprefix(BLOCKS).partition("-")[0], 16)
 
 
-_LocatedPart = tuple[Part, tuple[Reference, ...]]
+_LocatedPart = tuple[Part, tuple[ChunkRef, ...]]
 
 
 def _located_parts(
-    key: bytes, located: Located, now_ns: int, *, oldest: bool
+    key: bytes, located: MetricLocation, now_ns: int, *, oldest: bool
 ) -> Iterator[_LocatedPart]:
     """Yield the parts of a metric, each with the references to its chunks."""
     chunk_refs = located.references
@@ -215,4 +224,4 @@ def _points(located_part: _LocatedPart) -> int:
 
 def _add_parts(writer: BlockWriter, parts: Iterable[_LocatedPart], columns: Columns) -> None:
     for part, references in parts:
-        add_part(writer, part, [decoded(reference, columns) for reference in references])
+        add_part(writer, part, [decode_chunk(reference, columns) for reference in references])

@@ -24,13 +24,13 @@ from meterd.points import END_NS
 MAGIC = b"RSME"
 # Magic, counts of deleted metrics, metrics and points, time in µs, and nonce.
 HEADER = struct.Struct("<4sIIIQ8s")
-SUM = struct.Struct("<Q")
+CHECKSUM = struct.Struct("<Q")
 KEY_BYTES = 16
 NUMBER_BYTES = 8
 METRIC_BYTES = 2 * NUMBER_BYTES  # Retention and point count.
 POINT_BYTES = 2 * NUMBER_BYTES
 KEEP_S_MAX = 1 << 40
-LEVEL = 1  # Low zlib level, because an entry lives only for hours.
+COMPRESSION_LEVEL = 1  # Low zlib level, because an entry lives only for hours.
 
 assert sys.byteorder == "little"  # Columns are written in native byte order.
 _ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
@@ -54,7 +54,7 @@ class Entry(NamedTuple):
 
     time_us: int
     deleted: tuple[bytes, ...]
-    arrived: tuple[MetricPoints, ...]
+    written: tuple[MetricPoints, ...]
 
 
 def key_of(metric_id: str) -> bytes:
@@ -105,7 +105,7 @@ def _metric_points(key: bytes, incoming: Incoming) -> MetricPoints:
 
 def encode(entry: Entry, nonce: bytes) -> bytes:
     """Encode an entry. The 8-byte `nonce` distinguishes entries with equal content."""
-    written = entry.arrived
+    written = entry.written
     counts = [len(metric.timestamps) for metric in written]
     columns = (
         *entry.deleted,
@@ -117,8 +117,8 @@ def encode(entry: Entry, nonce: bytes) -> bytes:
     )
     sizes = len(entry.deleted), len(written), sum(counts)
     header = HEADER.pack(MAGIC, *sizes, entry.time_us, nonce)
-    body = header + zlib.compress(b"".join(columns), LEVEL)
-    return body + SUM.pack(xxhash.xxh3_64_intdigest(body))
+    body = header + zlib.compress(b"".join(columns), COMPRESSION_LEVEL)
+    return body + CHECKSUM.pack(xxhash.xxh3_64_intdigest(body))
 
 
 def decode(data: bytes | memoryview, name: str) -> Entry:
@@ -129,8 +129,8 @@ def decode(data: bytes | memoryview, name: str) -> Entry:
         Unavailable: A newer release wrote the entry.
     """
     raw = bytes(data)
-    body, end = raw[: -SUM.size], raw[-SUM.size :]
-    if len(body) < HEADER.size or SUM.pack(xxhash.xxh3_64_intdigest(body)) != end:
+    body, end = raw[: -CHECKSUM.size], raw[-CHECKSUM.size :]
+    if len(body) < HEADER.size or CHECKSUM.pack(xxhash.xxh3_64_intdigest(body)) != end:
         raise Corrupt("BadEntry", f"{name} is damaged")
     magic, deleted_count, metrics, points, time_us, _ = HEADER.unpack_from(body)
     if magic != MAGIC:
@@ -144,7 +144,9 @@ def decode(data: bytes | memoryview, name: str) -> Entry:
     numbers = columns[ends[0] :]
     retentions, counts = _halves(numbers[: ends[1]])
     timestamps, values = _halves(numbers[ends[1] : ends[1] + ends[2]])
-    written = _cut(keys[deleted_count:], retentions.cast("q"), counts.cast("q"), timestamps, values)
+    written = _split_by_metric(
+        keys[deleted_count:], retentions.cast("q"), counts.cast("q"), timestamps, values
+    )
     return Entry(time_us, tuple(keys[:deleted_count]), tuple(written))
 
 
@@ -154,7 +156,7 @@ def _halves(columns: memoryview) -> tuple[memoryview, memoryview]:
     return columns[:middle], columns[middle:]
 
 
-def _cut(
+def _split_by_metric(
     keys: Sequence[bytes],
     retentions: Sequence[int],
     counts: Sequence[int],

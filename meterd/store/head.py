@@ -60,7 +60,7 @@ class Head:
         for key in entry.deleted:
             self._deleted.add(key)
             self._columns.pop(key, None)
-        for written in entry.arrived:
+        for written in entry.written:
             column = self._columns.get(written.key)
             if column is None:
                 column = self._columns[written.key] = _Column()

@@ -25,8 +25,8 @@ from meterd.store import manifest as manifests
 from meterd.store.entry import Entry, MetricPoints
 from meterd.store.head import Head, Recent, recent_of
 from meterd.store.manifest import Manifest, Run
-from store.concurrent import each
-from volume.objects import DATA_MARK, Objects, Piece
+from store.concurrent import map_concurrently
+from volume.objects import DATA_MARK, Objects, VolumeObject
 
 log = logging.getLogger("ringstack.meter")
 
@@ -35,7 +35,7 @@ LOG = "log/"
 MANIFEST = "manifest"
 NONCE_BYTES = 8
 ENTRY_POINTS_MAX = 50_000  # Total over the writers that share one entry.
-LISTED_MAX = 32  # About 50 MB if all entries have the maximum size.
+LIST_PAGE_SIZE = 32  # About 50 MB if all entries have the maximum size.
 CONCURRENT_READS = 16
 NO_ENTRY = Entry(0, (), ())
 
@@ -52,19 +52,19 @@ class View(NamedTuple):
     recent: dict[bytes, Recent]
 
 
-class Current(NamedTuple):
-    """The manifest with the tag that `Journal.change` needs to replace it."""
+class TaggedManifest(NamedTuple):
+    """The manifest with the tag that `Journal.swap_manifest` needs to replace it."""
 
     manifest: Manifest
     tag: str
 
 
-class _Change:
+class _PendingAppend:
     """A pending append to the log."""
 
     def __init__(self, deleted: Sequence[bytes], written: Sequence[MetricPoints]) -> None:
         self.deleted = deleted
-        self.arrived = written
+        self.written = written
         self.points = sum(len(metric.timestamps) for metric in written)
         self.done = False
         self.error: RingstackError | None = None
@@ -76,10 +76,10 @@ class Journal:
     def __init__(self, env: Env, objects: Objects) -> None:
         self._env = env
         self._objects = objects
-        self._current = Current(Manifest(), "")
+        self._current = TaggedManifest(Manifest(), "")
         self._heads = [Head(0)]
         self._lock = asyncio.Lock()
-        self._waiting: list[_Change] = []
+        self._waiting: list[_PendingAppend] = []
         self._reads_requested = 0  # Number of views requested so far.
         # Number of the last view that was requested before the latest catch-up started.
         self._reads_completed = 0
@@ -129,10 +129,10 @@ class Journal:
             await self._refresh()
         while True:
             last = self._last
-            names = await self._objects.names(CONTAINER, LOG, entry_name(last), LISTED_MAX)
+            names = await self._objects.names(CONTAINER, LOG, entry_name(last), LIST_PAGE_SIZE)
             if not names:
                 return
-            loaded = await each(names, self._read, at_once=CONCURRENT_READS)
+            loaded = await map_concurrently(names, self._read, at_once=CONCURRENT_READS)
             await self._refresh()
             for name, entry in zip(names, loaded, strict=True):
                 if entry is not None and name == entry_name(self._last + 1):
@@ -166,7 +166,7 @@ class Journal:
             Unavailable: The store is unreachable.
             Full: The store has no free space.
         """
-        change = _Change(deleted, written)
+        change = _PendingAppend(deleted, written)
         self._waiting.append(change)
         try:
             async with self._lock:
@@ -178,7 +178,7 @@ class Journal:
         if change.error is not None:
             raise copy_error(change.error)
 
-    async def _write_waiting(self, first: _Change) -> None:
+    async def _write_waiting(self, first: _PendingAppend) -> None:
         group, points = [first], first.points
         for change in self._waiting:
             if change is not first and points + change.points <= ENTRY_POINTS_MAX:
@@ -194,9 +194,9 @@ class Journal:
                 change.done = True
         self._waiting = [change for change in self._waiting if change not in group]
 
-    async def _write(self, group: Sequence[_Change]) -> None:
+    async def _write(self, group: Sequence[_PendingAppend]) -> None:
         deleted = tuple(key for change in group for key in change.deleted)
-        written = tuple(metric for change in group for metric in change.arrived)
+        written = tuple(metric for change in group for metric in change.written)
         entry = Entry(self._env.wall_us(), deleted, written)
         body = entries.encode(entry, self._env.random_bytes(NONCE_BYTES))
         if not self._current.tag:
@@ -221,13 +221,13 @@ class Journal:
 
     # -- Manifest ---------------------------------------------------------------------------------
 
-    async def current(self) -> Current:
+    async def current(self) -> TaggedManifest:
         """Fetch and return the current manifest."""
         async with self._lock:
             await self._refresh()
             return self._current
 
-    async def freeze(self) -> tuple[Current, Head] | None:
+    async def freeze(self) -> tuple[TaggedManifest, Head] | None:
         """Freeze and return the next head to seal, or None if the log is empty."""
         async with self._up_to_date():
             if len(self._heads) == 1:
@@ -236,7 +236,7 @@ class Journal:
                 self._heads.append(Head(self._last))
             return self._current, self._heads[0]
 
-    async def change(self, replacement: Manifest, tag: str) -> bool:
+    async def swap_manifest(self, replacement: Manifest, tag: str) -> bool:
         """Replace the manifest if its tag is still `tag`, and return whether it succeeded.
 
         Raises:
@@ -260,10 +260,10 @@ class Journal:
                 body = await self._objects.read(piece, 0, piece.size)
             except NotFound:
                 continue  # The manifest was replaced after the lookup.
-            self._adopt_manifest(Current(manifests.decode(body), piece.tag))
+            self._adopt_manifest(TaggedManifest(manifests.decode(body), piece.tag))
             return
 
-    async def _find_manifest(self) -> Piece:
+    async def _find_manifest(self) -> VolumeObject:
         try:
             return await self._objects.find(CONTAINER, MANIFEST)
         except NotFound:
@@ -274,7 +274,7 @@ class Journal:
             log.debug("another process created the manifest first")
         return await self._objects.find(CONTAINER, MANIFEST)
 
-    def _adopt_manifest(self, current: Current) -> None:
+    def _adopt_manifest(self, current: TaggedManifest) -> None:
         """Adopt a manifest and drop the heads that its blocks cover.
 
         If another process sealed the log at a different entry, the log is read again from there.

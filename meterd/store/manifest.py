@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from core.errors import Corrupt
 
 VERSION: Final = 1
-SUM_BYTES = 8
+CHECKSUM_BYTES = 8
 # Grace period for replaced objects, which slow readers may still be using.
 GRACE_PERIOD_US = 600_000_000
 
@@ -136,7 +136,7 @@ def encode(manifest: Manifest) -> bytes:
 def decode(data: bytes | memoryview) -> Manifest:
     """Decode a manifest, raising Corrupt if it is damaged or from a newer release."""
     raw = bytes(data)
-    body, end = raw[:-SUM_BYTES], raw[-SUM_BYTES:]
+    body, end = raw[:-CHECKSUM_BYTES], raw[-CHECKSUM_BYTES:]
     if xxhash.xxh3_64_digest(body) != end:
         raise Corrupt("BadManifest", "the point store manifest is damaged")
     try:

@@ -18,7 +18,7 @@ from meterd.store.block import BlockWriter, Chunk
 from meterd.store.head import Head
 
 RATIO = 2
-PIECE_POINTS = 500_000  # Points in memory at a time: 8 MB, plus their encoded columns.
+PART_POINTS_MAX = 500_000  # Points in memory at a time: 8 MB, plus their encoded columns.
 SECOND_NS = 1_000_000_000
 
 T = TypeVar("T")
@@ -38,7 +38,7 @@ class Part(NamedTuple):
         return chunk.first < self.stop and chunk.last >= self.start
 
 
-def merge_from(sizes: Sequence[int]) -> int | None:
+def first_run_to_merge(sizes: Sequence[int]) -> int | None:
     """Return the index of the first run to merge, or None if no merge is needed.
 
     `sizes` gives the size of each run in bytes, oldest first.
@@ -58,7 +58,7 @@ def parts_of(
     now_ns: int,
     *,
     is_reset: bool,
-    points: int = PIECE_POINTS,
+    points: int = PART_POINTS_MAX,
 ) -> Iterator[Part]:
     """Split a metric into parts in time order, dropping expired points.
 
@@ -88,7 +88,9 @@ def _time_ranges(chunks: Iterable[Chunk], points: int) -> Iterator[tuple[int, in
     yield start, END_NS
 
 
-def grouped(items: Iterable[tuple[T, int]], max_points: int = PIECE_POINTS) -> Iterator[list[T]]:
+def batch_by_points(
+    items: Iterable[tuple[T, int]], max_points: int = PART_POINTS_MAX
+) -> Iterator[list[T]]:
     """Batch (item, point count) pairs into groups of at most `max_points` points.
 
     A single larger item forms its own group.
@@ -105,7 +107,7 @@ def grouped(items: Iterable[tuple[T, int]], max_points: int = PIECE_POINTS) -> I
         yield group
 
 
-def joined(parts: Sequence[Series]) -> Series:
+def merge_series(parts: Sequence[Series]) -> Series:
     """Merge several series into one. For equal timestamps, the last series wins."""
     non_empty = [part for part in parts if len(part.timestamps)]
     if len(non_empty) < 2:
@@ -119,7 +121,7 @@ def joined(parts: Sequence[Series]) -> Series:
 
 def add_part(writer: BlockWriter, part: Part, series: Sequence[Series]) -> None:
     """Add a part to the writer, given the decoded series of its chunks."""
-    part_series = between(joined(series), part.start, part.stop)
+    part_series = between(merge_series(series), part.start, part.stop)
     if part.is_reset or len(part_series.timestamps):
         writer.add(part.key, part.keep_s, part_series, is_reset=part.is_reset)
 

@@ -17,15 +17,15 @@ from meterd.store import ACCOUNT
 from meterd.store.compaction import HEAD_POINTS_MAX, Compactor
 from meterd.store.entry import id_of, key_of, metric_points_of
 from meterd.store.journal import Journal, View
-from meterd.store.merging import grouped, joined
-from meterd.store.reader import Located, Reader, Reference, decoded
+from meterd.store.merging import batch_by_points, merge_series
+from meterd.store.reader import BlockReader, ChunkRef, MetricLocation, decode_chunk
 from store.contract import Store
 from volume.objects import StoreObjects
 
 READ_POINTS_MAX = 5_000_000  # Per read: 80 MB.
 # Limit on points in memory while blocks cannot be written.
-BEHIND_POINTS_MAX = 4 * HEAD_POINTS_MAX
-TRIES = 5
+BACKLOG_POINTS_MAX = 4 * HEAD_POINTS_MAX
+ATTEMPTS_MAX = 5
 METRICS_PER_BATCH = 64
 LISTED_MAX = 10_000
 
@@ -36,7 +36,7 @@ class RingPoints:
     def __init__(self, env: Env, store: Store) -> None:
         objects = StoreObjects(store, ACCOUNT)
         self._journal = Journal(env, objects)
-        self._reader = Reader(objects)
+        self._reader = BlockReader(objects)
         self.compactor = Compactor(env, objects, self._journal, self._reader)
 
     @property
@@ -55,7 +55,7 @@ class RingPoints:
         written = metric_points_of(batch)
         if not written:
             return
-        if self.recent_points >= BEHIND_POINTS_MAX:
+        if self.recent_points >= BACKLOG_POINTS_MAX:
             raise Unavailable("Behind", "points are arriving faster than they can be stored")
         await self._journal.append((), written)
         if self.recent_points >= HEAD_POINTS_MAX:
@@ -74,7 +74,7 @@ class RingPoints:
             Refused: "TooManyPoints". Request fewer metrics or a shorter range per call.
         """
         keys = _keys_of(metric_ids)
-        for _ in range(TRIES):
+        for _ in range(ATTEMPTS_MAX):
             view = await self._journal.view(keys)
             try:
                 series_by_key = await self._read(view, keys, start_ns, stop_ns)
@@ -95,7 +95,7 @@ class RingPoints:
     async def _read(
         self, view: View, keys: Sequence[bytes], start_ns: int, stop_ns: int
     ) -> dict[bytes, Series]:
-        located = await self._located(view, keys)
+        located = await self._locate(view, keys)
         needed = [
             (key, chunk_ref)
             for key, location in located.items()
@@ -104,29 +104,29 @@ class RingPoints:
         ]
         _check_size(reference for _, reference in needed)
         parts: dict[bytes, list[Series]] = {key: [] for key in keys}
-        for group in grouped((pair, pair[1].chunk.points) for pair in needed):
+        for group in batch_by_points((pair, pair[1].chunk.points) for pair in needed):
             columns = await self._reader.columns(reference for _, reference in group)
             for key, reference in group:
-                parts[key].append(between(decoded(reference, columns), start_ns, stop_ns))
+                parts[key].append(between(decode_chunk(reference, columns), start_ns, stop_ns))
             await asyncio.sleep(0)
         for key, recent in view.recent.items():
             parts[key].append(between(recent.series, start_ns, stop_ns))
-        series_by_key = {key: joined(series) for key, series in parts.items()}
+        series_by_key = {key: merge_series(series) for key, series in parts.items()}
         return {key: series for key, series in series_by_key.items() if len(series.timestamps)}
 
-    async def _located(self, view: View, keys: Sequence[bytes]) -> dict[bytes, Located]:
+    async def _locate(self, view: View, keys: Sequence[bytes]) -> dict[bytes, MetricLocation]:
         """Locate metrics in the blocks, skipping metrics that were deleted since."""
         old = [key for key in keys if key not in view.recent or not view.recent[key].is_reset]
-        locations: dict[bytes, Located] = {}
+        locations: dict[bytes, MetricLocation] = {}
         for start in range(0, len(old), METRICS_PER_BATCH):
             batch = old[start : start + METRICS_PER_BATCH]
-            locations |= await self._reader.located(view.runs, batch)
+            locations |= await self._reader.locate(view.runs, batch)
             await asyncio.sleep(0)
         return locations
 
     async def newest(self, metric_ids: Collection[str]) -> dict[str, int]:
         keys = _keys_of(metric_ids)
-        for _ in range(TRIES):
+        for _ in range(ATTEMPTS_MAX):
             view = await self._journal.view(keys)
             try:
                 last_by_key = await self._newest(view, keys)
@@ -139,7 +139,7 @@ class RingPoints:
     async def _newest(self, view: View, keys: Sequence[bytes]) -> dict[bytes, int]:
         """Return the last timestamp of each metric that has points."""
         last_by_key: dict[bytes, int] = {}
-        for key, location in (await self._located(view, keys)).items():
+        for key, location in (await self._locate(view, keys)).items():
             if location.references:
                 last_by_key[key] = max(reference.chunk.last for reference in location.references)
         for key, recent in view.recent.items():
@@ -153,7 +153,7 @@ class RingPoints:
         limit = min(limit, LISTED_MAX)
         key = key_of(after) if after else b""
         ids: list[str] = []
-        for _ in range(TRIES):
+        for _ in range(ATTEMPTS_MAX):
             try:
                 while len(ids) < limit:
                     keys = await self._keys_after(key, limit)
@@ -185,7 +185,7 @@ def _keys_of(metric_ids: Iterable[str]) -> list[bytes]:
     return sorted({key_of(metric_id) for metric_id in metric_ids})
 
 
-def _check_size(references: Iterable[Reference]) -> None:
+def _check_size(references: Iterable[ChunkRef]) -> None:
     if sum(reference.chunk.points for reference in references) > READ_POINTS_MAX:
         raise Refused(
             "TooManyPoints",

@@ -18,29 +18,29 @@ from meterd.points import Series
 from meterd.store.block import Chunk, Column, Index, Row, series_of
 from meterd.store.journal import CONTAINER
 from meterd.store.manifest import BlockRef, Run
-from store.concurrent import each
-from volume.objects import Objects, Piece
+from store.concurrent import map_concurrently
+from volume.objects import Objects, VolumeObject
 
 INDEX_BYTES_MAX = 16 * MIB
 INDEX_OVERHEAD_BYTES = 1024  # Memory overhead of an index beyond its raw bytes.
 CONCURRENCY = 16
 
 
-class Opened(NamedTuple):
+class OpenBlock(NamedTuple):
     """A block and its index."""
 
-    piece: Piece
+    piece: VolumeObject
     contents: Index
 
 
-class Reference(NamedTuple):
+class ChunkRef(NamedTuple):
     """A chunk and the block that contains it."""
 
-    piece: Piece
+    piece: VolumeObject
     chunk: Chunk
 
 
-class Located(NamedTuple):
+class MetricLocation(NamedTuple):
     """The chunks of a metric, oldest run first.
 
     If `is_reset` is true, still older runs hold deleted points of the metric.
@@ -48,21 +48,23 @@ class Located(NamedTuple):
 
     keep_s: int
     is_reset: bool
-    references: tuple[Reference, ...]
+    references: tuple[ChunkRef, ...]
 
 
 Columns = dict[tuple[str, Column], bytes]  # Keyed by block name and column.
 
 
-class Reader:
+class BlockReader:
     """Reader of the blocks in a point store."""
 
     def __init__(self, objects: Objects) -> None:
         self._objects = objects
-        self._opened: OrderedDict[str, Opened] = OrderedDict()
+        self._opened: OrderedDict[str, OpenBlock] = OrderedDict()
         self._bytes = 0
 
-    async def located(self, runs: Sequence[Run], keys: Iterable[bytes]) -> dict[bytes, Located]:
+    async def locate(
+        self, runs: Sequence[Run], keys: Iterable[bytes]
+    ) -> dict[bytes, MetricLocation]:
         """Return the location of each given metric that appears in any block."""
         candidates = {key: [_blocks_for(run, key) for run in runs] for key in keys}
         blocks = {
@@ -99,18 +101,18 @@ class Reader:
                 break
         return keys
 
-    async def _open_all(self, refs: Iterable[BlockRef]) -> dict[str, Opened]:
+    async def _open_all(self, refs: Iterable[BlockRef]) -> dict[str, OpenBlock]:
         """Open blocks and return them with their indexes, by name."""
         block_refs = list(refs)
         return dict(
             zip(
                 [block_ref.name for block_ref in block_refs],
-                await each(block_refs, self._open, at_once=CONCURRENCY),
+                await map_concurrently(block_refs, self._open, at_once=CONCURRENCY),
                 strict=True,
             )
         )
 
-    async def _open(self, block_ref: BlockRef) -> Opened:
+    async def _open(self, block_ref: BlockRef) -> OpenBlock:
         cached = self._opened.get(block_ref.name)
         if cached is not None:
             self._opened.move_to_end(block_ref.name)
@@ -122,11 +124,11 @@ class Reader:
             )
         start = block_ref.size - block_ref.index_bytes
         raw = await self._objects.read(piece, start, block_ref.index_bytes)
-        opened = Opened(piece, Index(raw, block_ref.name))
+        opened = OpenBlock(piece, Index(raw, block_ref.name))
         self._cache_index(block_ref.name, opened)
         return opened
 
-    def _cache_index(self, name: str, opened: Opened) -> None:
+    def _cache_index(self, name: str, opened: OpenBlock) -> None:
         if name not in self._opened:
             self._opened[name] = opened
             self._bytes += opened.contents.size + INDEX_OVERHEAD_BYTES
@@ -134,7 +136,7 @@ class Reader:
             _, old = self._opened.popitem(last=False)
             self._bytes -= old.contents.size + INDEX_OVERHEAD_BYTES
 
-    async def columns(self, references: Iterable[Reference]) -> Columns:
+    async def columns(self, references: Iterable[ChunkRef]) -> Columns:
         """Read the encoded columns of the chunks, fetching shared columns only once."""
         ranges = {
             (piece.name, column): (piece, column.start, column.length)
@@ -146,21 +148,23 @@ class Reader:
         if not_inline:
             read = await self._objects.read_byte_ranges([ranges[key] for key in not_inline])
             loaded = {
-                key: bytes(data) for key, data in zip(not_inline, read, strict=True) if data is not None
+                key: bytes(data)
+                for key, data in zip(not_inline, read, strict=True)
+                if data is not None
             }
         rest = [key for key in ranges if key not in loaded]
-        others = await each(rest, partial(self._read, ranges), at_once=CONCURRENCY)
+        others = await map_concurrently(rest, partial(self._read, ranges), at_once=CONCURRENCY)
         return loaded | dict(zip(rest, others, strict=True))
 
     async def _read(
         self,
-        ranges: dict[tuple[str, Column], tuple[Piece, int, int]],
+        ranges: dict[tuple[str, Column], tuple[VolumeObject, int, int]],
         key: tuple[str, Column],
     ) -> bytes:
         return bytes(await self._objects.read(*ranges[key]))
 
 
-def decoded(reference: Reference, columns: Columns) -> Series:
+def decode_chunk(reference: ChunkRef, columns: Columns) -> Series:
     """Decode the points of a chunk, raising Corrupt if a column is damaged."""
     name, chunk = reference.piece.name, reference.chunk
     return series_of(chunk, columns[name, chunk.times], columns[name, chunk.values], name)
@@ -182,25 +186,25 @@ def _blocks_for(run: Run, key: bytes) -> tuple[BlockRef, ...]:
 
 
 def _locate(
-    key: bytes, runs: Sequence[Sequence[BlockRef]], opened: dict[str, Opened]
-) -> Located | None:
+    key: bytes, runs: Sequence[Sequence[BlockRef]], opened: dict[str, OpenBlock]
+) -> MetricLocation | None:
     """Collect a metric's chunks from the newest run back to one marked `is_reset`."""
     keep_s, is_reset = None, False
-    references: list[Reference] = []
+    references: list[ChunkRef] = []
     for refs in reversed(runs):
         rows = list(_rows(key, refs, opened))
-        references[:0] = [Reference(piece, chunk) for piece, row in rows for chunk in row.chunks]
+        references[:0] = [ChunkRef(piece, chunk) for piece, row in rows for chunk in row.chunks]
         if rows and keep_s is None:
             keep_s = rows[0][1].keep_s
         if any(row.is_reset for _, row in rows):
             is_reset = True
             break
-    return None if keep_s is None else Located(keep_s, is_reset, tuple(references))
+    return None if keep_s is None else MetricLocation(keep_s, is_reset, tuple(references))
 
 
 def _rows(
-    key: bytes, refs: Sequence[BlockRef], opened: dict[str, Opened]
-) -> Iterator[tuple[Piece, Row]]:
+    key: bytes, refs: Sequence[BlockRef], opened: dict[str, OpenBlock]
+) -> Iterator[tuple[VolumeObject, Row]]:
     for block_ref in refs:
         row = opened[block_ref.name].contents.find(key)
         if row is not None:

@@ -11,8 +11,8 @@ from core.errors import NotFound, Unavailable
 from core.rpc.service_client import ServiceLink
 from networkd.contract import HostReport, HostState
 
-WAIT_S = 20
-SLACK_S = 10.0
+LONG_POLL_S = 20
+TIMEOUT_MARGIN_S = 10.0
 
 
 class ApiClient:
@@ -23,14 +23,14 @@ class ApiClient:
         self._path = f"/network/host/{quote(host, safe='')}"
 
     async def _call(self, method: str, path: str, body: object = None) -> Reply:
-        reply = await self._api.call(method, path, body, timeout_s=WAIT_S + SLACK_S)
+        reply = await self._api.call(method, path, body, timeout_s=LONG_POLL_S + TIMEOUT_MARGIN_S)
         if reply.status == 404:
             raise NotFound("NoHost", "this host is not registered with the Networking API")
         if reply.status >= 300:
             raise Unavailable("Networking", f"the Networking API returned {reply.status}")
         return reply
 
-    async def poll_desired_state(self, known_version: str, wait_s: int = WAIT_S) -> HostState:
+    async def poll_desired_state(self, known_version: str, wait_s: int = LONG_POLL_S) -> HostState:
         """Long-poll for a desired state whose version differs from `known_version`.
 
         Raises:

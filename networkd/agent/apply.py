@@ -22,7 +22,7 @@ from pyroute2.netlink.exceptions import NetlinkError
 
 from networkd.agent import gratuitous_arp, tap
 from networkd.agent.netns import call_in_namespace, path_of
-from networkd.agent.observe import FLOOD, OF_KERNEL, ON_LINK, SETTINGS
+from networkd.agent.observe import FLOOD_MAC, ON_LINK, RTPROT_KERNEL, SYSCTL_ROOT
 from networkd.plan.plan import BRIDGE, MACHINE, TAP, VETH, VXLAN, Link, Path
 from networkd.plan.step import (
     AddAddress,
@@ -41,7 +41,7 @@ from networkd.plan.step import (
 # IFA_F_NODAD: skip duplicate address detection, because the agent's addresses are unique.
 NO_DAD = 0x02
 ALREADY_EXISTS = frozenset({errno.EEXIST})
-GONE = frozenset({errno.ENOENT, errno.ENODEV, errno.EADDRNOTAVAIL, errno.ESRCH})
+ALREADY_GONE = frozenset({errno.ENOENT, errno.ENODEV, errno.EADDRNOTAVAIL, errno.ESRCH})
 ANY_SCOPE = 255  # RT_SCOPE_NOWHERE, which matches any scope when deleting.
 LINK_SCOPE = 253  # RT_SCOPE_LINK
 CONNECTED_METRIC = {4: 0, 6: 256}  # Metrics that the kernel gives its own routes, by IP version.
@@ -81,7 +81,7 @@ def _remove_peer(link: Link) -> None:
     """Delete any leftover peer of an earlier veth pair."""
 
     def work() -> None:
-        with IPRoute() as kernel, ignore_errors(GONE):
+        with IPRoute() as kernel, ignore_errors(ALREADY_GONE):
             for index in kernel.link_lookup(ifname=link.peer):
                 kernel.link("del", index=index)
 
@@ -153,7 +153,7 @@ def _connected_route_attributes(
     kernel: Any, path: Path, index: int, version: int
 ) -> dict[str, Any]:
     """Return the extra attributes that the kernel sets on a connected route."""
-    attributes: dict[str, Any] = {"proto": OF_KERNEL, "priority": CONNECTED_METRIC[version]}
+    attributes: dict[str, Any] = {"proto": RTPROT_KERNEL, "priority": CONNECTED_METRIC[version]}
     if version == 4:
         link_addresses = [
             entry.get_attr("IFA_LOCAL") for entry in kernel.get_addr(index=index, family=AF_INET)
@@ -181,7 +181,7 @@ def perform(step: Step, kernel: Any) -> None:
 
 @perform.register
 def _(step: RemoveLink, kernel: Any) -> None:
-    with ignore_errors(GONE):
+    with ignore_errors(ALREADY_GONE):
         for index in kernel.link_lookup(ifname=step.name):
             kernel.link("del", index=index)
 
@@ -214,7 +214,7 @@ def _(step: AddAddress, kernel: Any) -> None:
 @perform.register
 def _(step: RemoveAddress, kernel: Any) -> None:
     parsed = ip_interface(step.address)
-    with ignore_errors(GONE):
+    with ignore_errors(ALREADY_GONE):
         kernel.addr(
             "del",
             index=index_of(kernel, step.link),
@@ -230,26 +230,26 @@ def _(step: SetRoute, kernel: Any) -> None:
 
 @perform.register
 def _(step: RemoveRoute, kernel: Any) -> None:
-    with ignore_errors(GONE):
+    with ignore_errors(ALREADY_GONE):
         kernel.route("del", scope=ANY_SCOPE, **_route(kernel, step.paths))
 
 
 @perform.register
 def _(step: AddFlood, kernel: Any) -> None:
     with ignore_errors(ALREADY_EXISTS):
-        kernel.fdb("append", ifindex=index_of(kernel, step.link), lladdr=FLOOD, dst=step.peer)
+        kernel.fdb("append", ifindex=index_of(kernel, step.link), lladdr=FLOOD_MAC, dst=step.peer)
 
 
 @perform.register
 def _(step: RemoveFlood, kernel: Any) -> None:
-    with ignore_errors(GONE):
-        kernel.fdb("del", ifindex=index_of(kernel, step.link), lladdr=FLOOD, dst=step.peer)
+    with ignore_errors(ALREADY_GONE):
+        kernel.fdb("del", ifindex=index_of(kernel, step.link), lladdr=FLOOD_MAC, dst=step.peer)
 
 
 @perform.register
 def _(step: Setting, kernel: Any) -> None:
     del kernel
-    (SETTINGS / step.key).write_text(step.value)
+    (SYSCTL_ROOT / step.key).write_text(step.value)
 
 
 def perform_all(steps: list[Step]) -> list[tuple[Step, str]]:

@@ -22,7 +22,7 @@ from core.runtime import command, netns
 from networkd.agent import forwarding
 from networkd.agent.dnsmasq import Dnsmasqs
 from networkd.plan import host_firewall
-from networkd.plan.names import mark
+from networkd.plan.names import cloud_suffix
 
 
 async def remove_all(env: Env, host: str) -> list[str]:
@@ -56,7 +56,7 @@ def machine_links(host: str) -> list[str]:
 
     They outlive the removal of a namespace that a process still holds open.
     """
-    return [name for _, name in socket.if_nameindex() if name.startswith(f"rs{mark(host)}")]
+    return [name for _, name in socket.if_nameindex() if name.startswith(f"rs{cloud_suffix(host)}")]
 
 
 def main() -> None:

@@ -33,9 +33,9 @@ from networkd.plan.names import digest
 from networkd.plan.plan import Service
 
 ROOT = Path("/run/ringstack")
-CONFIG, LEASES, PID, LOG, READ = "config", "leases", "pid", "log", "read"
+CONFIG, LEASES, PID, LOG, LOADED = "config", "leases", "pid", "log", "read"
 USERS = ("dnsmasq", "nobody")
-GENERAL = (
+COMMON_OPTIONS = (
     "no-hosts",
     "no-resolv",
     "no-negcache",
@@ -45,8 +45,8 @@ GENERAL = (
     "quiet-dhcp6",
     "quiet-ra",
 )
-LINES = {"hosts": "dhcp-hostsfile", "options": "dhcp-optsfile", "names": "addn-hosts"}
-STOP_S, LOOK_S = 2.0, 0.01
+FILE_OPTIONS = {"hosts": "dhcp-hostsfile", "options": "dhcp-optsfile", "names": "addn-hosts"}
+STOP_TIMEOUT_S, POLL_INTERVAL_S = 2.0, 0.01
 LOG_BYTES_MAX = 1 << 20
 
 
@@ -61,12 +61,12 @@ def user() -> str:
 def configuration(service: Service, directory: Path) -> str:
     """Return the complete configuration file of one dnsmasq process."""
     lines = [
-        *GENERAL,
+        *COMMON_OPTIONS,
         f"user={user()}",
         f"pid-file={directory / PID}",
         f"log-facility={directory / LOG}",
         f"dhcp-leasefile={directory / LEASES}",
-        *(f"{LINES[name]}={directory / name}" for name in service.files),
+        *(f"{FILE_OPTIONS[name]}={directory / name}" for name in service.files),
         *service.config,
     ]
     return "".join(f"{line}\n" for line in lines)
@@ -101,7 +101,7 @@ def read_text_or_empty(path: Path) -> str:
     return ""
 
 
-def replace(path: Path, text: str) -> bool:
+def replace_file(path: Path, text: str) -> bool:
     """Replace a file atomically. Return False if it already had this content."""
     if path.exists() and read_text_or_empty(path) == text:
         return False
@@ -122,7 +122,7 @@ def find_pid(directory: Path) -> int | None:
     return pid if str(directory / CONFIG).encode() in command_line else None
 
 
-def is_within(pid: int, space: str) -> bool:
+def is_in_namespace(pid: int, space: str) -> bool:
     """Return True if a process is in the namespace that currently has this name."""
     try:
         return Path(f"/proc/{pid}/ns/net").stat().st_ino == netns.path_of(space).stat().st_ino
@@ -143,13 +143,13 @@ class Dnsmasqs:
         """Return True if the configuration changed, a lease is stale or the namespace is gone."""
         directory = self._root / service.id
         pid = find_pid(directory)
-        if pid is not None and not is_within(pid, service.space):
+        if pid is not None and not is_in_namespace(pid, service.space):
             return True
         if read_text_or_empty(directory / CONFIG) != configuration(service, directory):
             return True
-        return bool(self._stale(service, full=full))
+        return bool(self._stale_leases(service, full=full))
 
-    def _stale(self, service: Service, *, full: bool) -> set[str]:
+    def _stale_leases(self, service: Service, *, full: bool) -> set[str]:
         """Return the addresses whose leases must be removed."""
         text = read_text_or_empty(self._root / service.id / LEASES)
         conflicting = conflicting_leases(parse_leases(text), service.leases)
@@ -159,10 +159,10 @@ class Dnsmasqs:
         """Write the changed files and return a digest of those that SIGHUP reloads."""
         directory = self._root / service.id
         directory.mkdir(parents=True, exist_ok=True, mode=0o755)
-        changed = [replace(directory / name, text) for name, text in service.files.items()]
+        changed = [replace_file(directory / name, text) for name, text in service.files.items()]
         if any(changed):
-            (directory / READ).unlink(missing_ok=True)
-        replace(directory / CONFIG, configuration(service, directory))
+            (directory / LOADED).unlink(missing_ok=True)
+        replace_file(directory / CONFIG, configuration(service, directory))
         return digest("\0".join(service.files.values()))
 
     async def reconcile(
@@ -200,13 +200,13 @@ class Dnsmasqs:
         if await self._env.offload(partial(self._needs_restart, service, full=full)):
             await self.stop(service.id)
         files_digest = await self._env.offload(lambda: self._write(service))
-        pid, loaded_path = find_pid(self._root / service.id), self._root / service.id / READ
+        pid, loaded_path = find_pid(self._root / service.id), self._root / service.id / LOADED
         if pid is not None:
             if read_text_or_empty(loaded_path) != files_digest:
                 os.kill(pid, signal.SIGHUP)
-                replace(loaded_path, files_digest)
+                replace_file(loaded_path, files_digest)
             return
-        self._purge(service)
+        self._purge_leases(service)
         result = await command.run(
             *netns.command_in_namespace(
                 service.space, "dnsmasq", f"--conf-file={self._root / service.id / CONFIG}"
@@ -214,15 +214,15 @@ class Dnsmasqs:
         )
         if result.status:
             raise Unavailable("Dnsmasq", result.errors[:500] or f"status {result.status}")
-        replace(loaded_path, files_digest)
+        replace_file(loaded_path, files_digest)
 
-    def _purge(self, service: Service) -> None:
+    def _purge_leases(self, service: Service) -> None:
         """Remove stale leases from the lease file. The process must be stopped."""
         path = self._root / service.id / LEASES
-        if stale := self._stale(service, full=True):
+        if stale := self._stale_leases(service, full=True):
             lines = read_text_or_empty(path).splitlines()
             remaining = [line for line in lines if not stale.intersection(line.split()[2:3])]
-            replace(path, "".join(f"{line}\n" for line in remaining))
+            replace_file(path, "".join(f"{line}\n" for line in remaining))
 
     def truncate_logs(self) -> None:
         """Truncate large logs.
@@ -242,12 +242,12 @@ class Dnsmasqs:
             return
         os.kill(pid, signal.SIGTERM)
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + STOP_S
+        deadline = loop.time() + STOP_TIMEOUT_S
         while find_pid(self._root / service_id) == pid:
             if loop.time() > deadline:
                 os.kill(pid, signal.SIGKILL)
-                deadline += STOP_S
-            await asyncio.sleep(LOOK_S)
+                deadline += STOP_TIMEOUT_S
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def stop_all(self) -> None:
         """Stop all processes and delete their files."""

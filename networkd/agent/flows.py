@@ -15,11 +15,11 @@ from core.env import Env
 from networkd.agent import netfilter
 from networkd.agent.netns import call_in_namespace, path_of
 from networkd.contract import Router
-from networkd.plan.conntrack_limits import BEGAN, SPOKEN_TO
+from networkd.plan.conntrack_limits import INITIATOR_MASK, RESPONDER_MASK
 from networkd.plan.flows import Translations
 
-Work = Callable[[], object]  # Runs in a thread inside the namespace.
-Done = Callable[[], None]
+Cleanup = Callable[[], object]  # Runs in a thread inside the namespace.
+OnSuccess = Callable[[], None]
 
 
 def delete_stale(router: Router, released: frozenset[str]) -> int:
@@ -37,15 +37,15 @@ def delete_stale(router: Router, released: frozenset[str]) -> int:
     return netfilter.delete_connections(
         connection
         for connection in netfilter.tracked_connections(AF_INET)
-        if not allow(netfilter.flow(connection))
+        if not allow(netfilter.decode_flow(connection))
     )
 
 
 def delete_for_ports(numbers: set[int]) -> None:
     """Delete all connections marked with the given port numbers, or raise OSError."""
     for number in sorted(numbers):
-        netfilter.delete_by_mark(number << 16, BEGAN)
-        netfilter.delete_by_mark(number, SPOKEN_TO)
+        netfilter.delete_by_mark(number << 16, INITIATOR_MASK)
+        netfilter.delete_by_mark(number, RESPONDER_MASK)
 
 
 def delete_for_unknown_ports(owners: set[int]) -> None:
@@ -56,10 +56,10 @@ def delete_for_unknown_ports(owners: set[int]) -> None:
 
 def port_numbers_in_mark(mark: int) -> set[int]:
     """Return the port numbers encoded in a connection mark."""
-    return {(mark & BEGAN) >> 16, mark & SPOKEN_TO} - {0}
+    return {(mark & INITIATOR_MASK) >> 16, mark & RESPONDER_MASK} - {0}
 
 
-class Flows:
+class ConntrackCleaner:
     """Background cleanup of the tracked connections of one host."""
 
     def __init__(self, env: Env) -> None:
@@ -68,9 +68,9 @@ class Flows:
         self._translated: dict[str, Router] = {}
         # Possible owners of connections, by namespace: (address, port) pairs behind routers, and
         # ports with their mark numbers.
-        self._holders: dict[str, set[tuple[str, str]]] = {}
-        self._owned: dict[str, set[tuple[str, int]]] = {}
-        self._due: dict[str, tuple[str, Work, Done]] = {}
+        self._known_addresses: dict[str, set[tuple[str, str]]] = {}
+        self._known_ports: dict[str, set[tuple[str, int]]] = {}
+        self._pending: dict[str, tuple[str, Cleanup, OnSuccess]] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
         # Run one cleanup at a time, because reconcile passes also need threads.
         self._lock = asyncio.Lock()
@@ -86,11 +86,11 @@ class Flows:
 
         The first call also scans for connections left from before this agent started.
         """
-        current, tracked = set(owners.items()), self._owned.get(space)
+        current, tracked = set(owners.items()), self._known_ports.get(space)
         if tracked is None:
             cleanup, done = (
                 partial(delete_for_unknown_ports, set(owners.values())),
-                self._owned.__setitem__,
+                self._known_ports.__setitem__,
             )
             self._start(space, space, cleanup, partial(done, space, current))
             return
@@ -104,12 +104,14 @@ class Flows:
                 partial(tracked.difference_update, removed),
             )
 
-    def translate(self, space: str, router: Router, port_addresses: Iterable[tuple[str, str]]) -> None:
+    def set_translations(
+        self, space: str, router: Router, port_addresses: Iterable[tuple[str, str]]
+    ) -> None:
         """Record a router's translations and the (address, port) pairs behind it.
 
         If they changed, start deleting the stale connections.
         """
-        current, tracked = set(port_addresses), self._holders.setdefault(space, set())
+        current, tracked = set(port_addresses), self._known_addresses.setdefault(space, set())
         tracked |= current
         removed = tracked - current
         if removed or self._translated.get(space) != router:
@@ -123,23 +125,29 @@ class Flows:
 
     def discard_namespace(self, space: str) -> None:
         """Drop the state of a deleted namespace, whose connections were deleted with it."""
-        for by_namespace in (self._translated, self._holders, self._owned, self._due, self._failed):
+        for by_namespace in (
+            self._translated,
+            self._known_addresses,
+            self._known_ports,
+            self._pending,
+            self._failed,
+        ):
             by_namespace.pop(space, None)
 
-    def _start(self, space: str, resource_id: str, cleanup: Work, done: Done) -> None:
+    def _start(self, space: str, resource_id: str, cleanup: Cleanup, done: OnSuccess) -> None:
         """Schedule a cleanup.
 
         Cleanups run sequentially in each namespace, and a new one replaces a waiting one because it
         covers the same work.
         """
-        self._due[space] = resource_id, cleanup, done
+        self._pending[space] = resource_id, cleanup, done
         if space not in self._running:
             task = asyncio.create_task(self._run(space))
             self._running[space] = task
             task.add_done_callback(lambda _: self._running.pop(space))
 
     async def _run(self, space: str) -> None:
-        while pending := self._due.pop(space, None):
+        while pending := self._pending.pop(space, None):
             resource_id, cleanup, done = pending
             try:
                 async with self._lock:

@@ -33,7 +33,7 @@ async def _nft(*arguments: str) -> bytes:
     return result.output
 
 
-async def _items(kind: str, *arguments: str) -> list[dict[str, Any]]:
+async def _list_objects(kind: str, *arguments: str) -> list[dict[str, Any]]:
     """List the machine's chains or rules, raising Unavailable if `nft` fails."""
     items = msgspec.json.decode(await _nft("-j", "-a", "list", *arguments))["nftables"]
     return [item[kind] for item in items if kind in item]
@@ -48,11 +48,11 @@ async def reconcile(mark: str, networks: Iterable[str]) -> None:
         Unavailable: `nft` failed.
     """
     desired = {f"{mark} {side} {cidr}" for cidr in networks for side in SIDES}
-    for chain in await _items("chain", "chains"):
+    for chain in await _list_objects("chain", "chains"):
         if chain.get("hook") != "forward" or chain["family"] not in FAMILIES:
             continue
         chain_path = (chain["family"], chain["table"], chain["name"])
-        rules = await _items("rule", "chain", *chain_path)
+        rules = await _list_objects("rule", "chain", *chain_path)
         handles = {
             rule["comment"]: str(rule["handle"])
             for rule in rules

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 ETHERTYPE_ARP = 0x0806
 SIOCGIFHWADDR = 0x8927
 BROADCAST = b"\xff" * 6
-REQUEST, ANSWER = 1, 2
+REQUEST, REPLY = 1, 2
 
 
 def frame(mac: bytes, address: str, operation: int) -> bytes:
@@ -45,5 +45,5 @@ def send(link: str, address: str) -> None:
     ):
         sender.bind((link, 0))
         ifreq = fcntl.ioctl(sender.fileno(), SIOCGIFHWADDR, struct.pack("16s16x", link.encode()))
-        for operation in (REQUEST, ANSWER):
+        for operation in (REQUEST, REPLY):
             sender.send(frame(ifreq[18:24], address, operation))

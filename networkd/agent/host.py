@@ -14,12 +14,12 @@ from core.errors import RingstackError, Unavailable
 from core.runtime import netns
 from networkd.agent import forwarding
 from networkd.agent.dnsmasq import Dnsmasqs
-from networkd.agent.flows import Flows
+from networkd.agent.flows import ConntrackCleaner
 from networkd.agent.kernel import Kernel, describe_step
-from networkd.agent.metadata import Metadata
+from networkd.agent.metadata import MetadataProxy
 from networkd.contract import HostReport
 from networkd.plan import host_firewall, underlay
-from networkd.plan.diff import EMPTY_NAMESPACE, ObservedNamespace, clashes, steps
+from networkd.plan.diff import EMPTY_NAMESPACE, ObservedNamespace, address_conflicts, steps
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import MACHINE, Namespace, Plan, Table
 from networkd.plan.step import Rules, Step
@@ -32,7 +32,7 @@ PASSES_MAX = 3
 class Host:
     """Reconciler of one host's network state."""
 
-    def __init__(self, env: Env, host_space: str, metadata: Metadata | None) -> None:
+    def __init__(self, env: Env, host_space: str, metadata: MetadataProxy | None) -> None:
         self._kernel = Kernel(env)
         self._dnsmasqs = Dnsmasqs(env, host_space)
         self._metadata = metadata
@@ -41,8 +41,10 @@ class Host:
         self._observed: dict[str, ObservedNamespace] = {}
         # Rules observed to be loaded, by namespace.
         self._loaded_rules: dict[str, tuple[Table, ...]] = {}
-        self._clashes: dict[str, str] = {}  # Address conflicts on the machine, by network.
-        self._flows = Flows(env)
+        self._address_conflicts: dict[
+            str, str
+        ] = {}  # Address conflicts on the machine, by network.
+        self._flows = ConntrackCleaner(env)
         # Networks with accept rules in other firewalls' forward chains. None before the first pass
         # and after a failure.
         self._nat: frozenset[str] | None = None
@@ -57,14 +59,14 @@ class Host:
             failed, step_count = await self._reconcile_once(plan)
             if not step_count:
                 break
-        faults = plan.faults | self._clashes | failed
+        faults = plan.faults | self._address_conflicts | failed
         faults |= await self._dnsmasqs.reconcile(plan.services, full=full)
         if self._metadata is not None:
             faults |= await self._metadata.reconcile(plan.listeners)
         if full or plan.nat != self._nat:
             faults |= await self._allow_egress(plan)
         self._delete_stale_flows(plan)
-        await self._remove_spaces(plan)
+        await self._remove_namespaces(plan)
         return faults | self._flows.faults
 
     async def _allow_egress(self, plan: Plan) -> dict[str, str]:
@@ -88,7 +90,7 @@ class Host:
             self._flows.set_ports(plan.host_space, plan.owners)
         for space, router in plan.translations.items():
             if self._has_rules_loaded(plan, space):
-                self._flows.translate(space, router, plan.holders[space])
+                self._flows.set_translations(space, router, plan.holders[space])
 
     async def has_drifted(self) -> bool:
         """Return True if the kernel state changed or a daemon exited since the last check.
@@ -96,7 +98,7 @@ class Host:
         The check takes a few milliseconds.
         """
         try:
-            changed = await self._kernel.changed(self._converged)
+            changed = await self._kernel.changed_namespaces(self._converged)
             modified = await self._kernel.drifted_namespaces(self._converged.values())
         except RingstackError as error:
             log.warning("failed to check the firewall rules for drift: %s", error.message)
@@ -131,8 +133,8 @@ class Host:
             if observed is not None:
                 self._observed[space.name] = observed
             if space.name == MACHINE and observed is not None:
-                conflicts = clashes(space, observed)
-                self._clashes = {
+                conflicts = address_conflicts(space, observed)
+                self._address_conflicts = {
                     space.links[link].owner: reason for (link, _), reason in conflicts.items()
                 }
             if created or wired:
@@ -162,7 +164,7 @@ class Host:
         }
         return failed, len(creation_steps) + len(wiring_steps)
 
-    async def _remove_spaces(self, plan: Plan) -> None:
+    async def _remove_namespaces(self, plan: Plan) -> None:
         for name in netns.list_namespaces(self._host_space):
             if name not in plan.spaces:
                 self._kernel.discard_namespace(name)

@@ -29,8 +29,8 @@ from core.errors import RingstackError, Unavailable
 from core.runtime import command, netns
 from networkd.agent import apply, gratuitous_arp, netfilter, observe
 from networkd.agent import netns as inside
-from networkd.agent.watch import Changes
-from networkd.plan.diff import TABLES, ObservedNamespace
+from networkd.agent.watch import ChangeDetector
+from networkd.plan.diff import TABLE_PREFIX, ObservedNamespace
 from networkd.plan.plan import MACHINE, Namespace, Table
 from networkd.plan.step import AddLink, AddNamespace, Rules, Step, transaction
 
@@ -55,7 +55,7 @@ class Kernel:
         self._env = env
         self._announcing: set[asyncio.Task[None]] = set()
         self._loaded: dict[str, LoadedTables] = {}  # By namespace.
-        self._changes = Changes()
+        self._changes = ChangeDetector()
 
     async def observe(self, desired: Namespace) -> ObservedNamespace | None:
         """Return the observed state of a namespace, or None if it does not exist.
@@ -85,7 +85,7 @@ class Kernel:
             return observed
         loaded = await self._unchanged_tables(desired.name)
         if loaded is None:
-            tables = dict.fromkeys(await self._tables(desired), "")
+            tables = dict.fromkeys(await self._list_tables(desired), "")
             return msgspec.structs.replace(observed, tables=tables)
         digests = {key: table.digest for key, table in loaded.tables.items()}
         return msgspec.structs.replace(
@@ -99,13 +99,13 @@ class Kernel:
             return None
         generation = await self._generation(space)
         if loaded.generation != generation:
-            if space != MACHINE or loaded.text != await self._text(loaded.tables):
+            if space != MACHINE or loaded.text != await self._list_machine_tables(loaded.tables):
                 return None
             loaded = msgspec.structs.replace(loaded, generation=generation)
             self._loaded[space] = loaded
         return loaded
 
-    async def _text(self, tables: Iterable[tuple[str, str]]) -> bytes:
+    async def _list_machine_tables(self, tables: Iterable[tuple[str, str]]) -> bytes:
         """Return the `nft` listing of the machine's tables. Missing tables add nothing."""
         listings = [
             await command.run("nft", "-s", "list", "table", family, name) for family, name in tables
@@ -117,7 +117,7 @@ class Kernel:
         self._loaded.pop(space, None)
         self._changes.discard_namespace(space)
 
-    async def changed(self, spaces: Iterable[str]) -> list[str]:
+    async def changed_namespaces(self, spaces: Iterable[str]) -> list[str]:
         """Return the namespaces whose interfaces, addresses or routes have changed.
 
         Any change since the last observation counts, regardless of its cause.
@@ -154,7 +154,7 @@ class Kernel:
         except OSError as error:
             raise Unavailable("Rules", f"{space}: {error}") from None
 
-    async def _tables(self, space: Namespace) -> list[tuple[str, str]]:
+    async def _list_tables(self, space: Namespace) -> list[tuple[str, str]]:
         """List the agent's tables in a namespace, or raise Unavailable.
 
         In the machine's namespace, which other clouds may share, only planned tables are listed.
@@ -170,7 +170,11 @@ class Kernel:
         return [
             table_key
             for table_key in existing
-            if (table_key in planned if space.name == MACHINE else table_key[1].startswith(TABLES))
+            if (
+                table_key in planned
+                if space.name == MACHINE
+                else table_key[1].startswith(TABLE_PREFIX)
+            )
         ]
 
     async def execute(self, steps: Iterable[Step]) -> list[tuple[Step, str]]:
@@ -179,15 +183,17 @@ class Kernel:
         for (kind, space), group in groupby(steps, _batch_key):
             if kind == "rules":
                 for step in group:
-                    failed += await self._replace(step)
+                    failed += await self._load_rules(step)
             elif kind == "space":
                 for step in group:
-                    failed += await self._add_space(step)
+                    failed += await self._add_namespace(step)
             else:
-                failed += await self._offloaded(kind, space, list(group))
+                failed += await self._execute_in_thread(kind, space, list(group))
         return failed
 
-    async def _offloaded(self, kind: str, space: str, steps: list[Step]) -> list[tuple[Step, str]]:
+    async def _execute_in_thread(
+        self, kind: str, space: str, steps: list[Step]
+    ) -> list[tuple[Step, str]]:
         try:
             if kind == "links":
                 link_steps = [step for step in steps if isinstance(step, AddLink)]
@@ -215,14 +221,14 @@ class Kernel:
                     )
                 )
 
-    async def _add_space(self, step: Step) -> list[tuple[Step, str]]:
+    async def _add_namespace(self, step: Step) -> list[tuple[Step, str]]:
         try:
             await netns.ensure(step.space)
         except RingstackError as error:
             return [(step, error.message)]
         return []
 
-    async def _replace(self, step: Step) -> list[tuple[Step, str]]:
+    async def _load_rules(self, step: Step) -> list[tuple[Step, str]]:
         assert isinstance(step, Rules)
         try:
             before = await self._generation(step.space)
@@ -245,7 +251,7 @@ class Kernel:
             unchanged = {
                 key: table for key, table in loaded.tables.items() if key not in step.stale
             }
-            text = await self._text(replaced) if step.space == MACHINE else b""
+            text = await self._list_machine_tables(replaced) if step.space == MACHINE else b""
             self._loaded[step.space] = LoadedTables(after, unchanged | replaced, text)
         return []
 

@@ -21,7 +21,7 @@ from core.errors import NotFound, RingstackError
 from networkd.agent.api_client import ApiClient
 from networkd.agent.host import Host
 from networkd.agent.state_file import StateFile
-from networkd.agent.watch import Watch
+from networkd.agent.watch import LinkWatcher
 from networkd.contract import HostReport, HostState, Network, Router
 from networkd.plan.host_config import HostConfig
 from networkd.plan.metadata_ports import MetadataPorts
@@ -71,7 +71,7 @@ class Loop:
         self._report: HostReport | None = None
         self._logged_faults: dict[str, str] = {}
         self._planned_resources: dict[str, Network | Router] = {}  # As of the last plan.
-        self._watch = Watch(env, host_config.host_space, self.on_interface_removed)
+        self._watch = LinkWatcher(env, host_config.host_space, self.on_interface_removed)
         # Planned interfaces of the host's namespace.
         self._planned_links: frozenset[str] = frozenset()
         self._drifted = False
@@ -103,7 +103,7 @@ class Loop:
                 continue
             delay_s = RETRY_S
             if self.state is None or state.version != self.state.version:
-                self.state = self._state_file.complete(state)
+                self.state = self._state_file.merge_retained(state)
                 self._changed.set()
 
     async def _register(self) -> None:

@@ -58,7 +58,7 @@ async def serve(data: Path) -> None:
     # Imported late, because the netlink library costs 0.1 s and 12 MB.
     from networkd.agent.host import Host
     from networkd.agent.loop import Loop
-    from networkd.agent.metadata import Metadata
+    from networkd.agent.metadata import MetadataProxy
     from networkd.agent.state_file import FILE, StateFile
 
     api = ServiceLink.to_api(env, installation)
@@ -66,15 +66,17 @@ async def serve(data: Path) -> None:
     closed_ports = settings.internal_port_ranges(installation, config)
     host_settings = settings.load(installation.data)
     host_config = settings.build_host_config(host_settings, config, space, closed_ports)
-    metadata = Metadata(env, api)
+    metadata = MetadataProxy(env, api)
     host = Host(env, space, metadata)
     state_file = StateFile(installation.data / FILE)
     refresh_config = partial(settings.with_current_name_servers, settings=host_settings)
-    loop = Loop(env, ApiClient(api, config.node), host, host_config, state_file, gauges, refresh_config)
+    loop = Loop(
+        env, ApiClient(api, config.node), host, host_config, state_file, gauges, refresh_config
+    )
     metadata.owner = loop.owner
     coroutines = (loop.poll_forever(), loop.reconcile_forever(), loop.heartbeat_forever())
     tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
-    await daemon.while_running(stop_task, tasks)
+    await daemon.wait_for_stop_or_failure(stop_task, tasks)
     for task in tasks:
         task.cancel()
     await metadata.stop()

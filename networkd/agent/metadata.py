@@ -31,14 +31,16 @@ ADDRESS, PORT = "169.254.169.254", 80
 IFNAME_BYTES = 16
 BODY_BYTES_MAX = 64 << 10
 SIGNAL = "/signal/"
-READ_S = 10.0  # Time allowed between the end of a request's headers and the end of its body.
+READ_TIMEOUT_S = (
+    10.0  # Time allowed between the end of a request's headers and the end of its body.
+)
 TIMEOUT_S = 20.0
 CONCURRENT_MAX = 32
 CONCURRENT_PER_LINK_MAX = 8  # For all guests behind one interface.
 CONCURRENT_PER_PORT_MAX = 4  # For one guest.
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT"})
 
-Owner = Callable[[str, str], str | None]
+PortLookup = Callable[[str, str], str | None]
 
 
 def no_owner(network: str, address: str) -> str | None:
@@ -52,7 +54,7 @@ def text_response(status: int, text: str) -> Response:
     return Response(status, [("Content-Type", "text/plain; charset=utf-8")], f"{text}\n".encode())
 
 
-def safe_path(path: str) -> bool:
+def is_safe_path(path: str) -> bool:
     """Return True if the path cannot escape the port's own metadata."""
     lowered = path.lower().replace("%2e", ".").replace("%2f", "/").replace("%5c", "\\")
     parts = lowered.replace("\\", "/").split("/")
@@ -93,7 +95,7 @@ class MetadataListener(NamedTuple):
         return self.listener == desired
 
 
-class Metadata:
+class MetadataProxy:
     """The metadata listeners of a host.
 
     The caller must set `owner`, which finds the port that has an address in a network.
@@ -102,10 +104,10 @@ class Metadata:
     def __init__(self, env: Env, api: ServiceLink) -> None:
         self._env = env
         self._api = api
-        self.owner: Owner = no_owner
+        self.owner: PortLookup = no_owner
         # By the ID of the port that the agent listens on.
         self._listeners: dict[str, MetadataListener] = {}
-        self._free = asyncio.Semaphore(CONCURRENT_MAX)
+        self._slots = asyncio.Semaphore(CONCURRENT_MAX)
         self._requests_by_port: Counter[str] = Counter()  # Requests in progress, by port.
 
     async def reconcile(self, desired: dict[str, Listener]) -> dict[str, str]:
@@ -139,11 +141,13 @@ class Metadata:
         for port_id in list(self._listeners):
             await self.close(port_id)
 
-    async def _handle(self, network: str, link_slots: asyncio.Semaphore, request: Request) -> Response:
+    async def _handle(
+        self, network: str, link_slots: asyncio.Semaphore, request: Request
+    ) -> Response:
         port_id = self.owner(network, request.peer)
         if port_id is None:
             return text_response(404, "no server on this network matches the source address")
-        if not safe_path(request.path):
+        if not is_safe_path(request.path):
             return text_response(404, "metadata not found")
         if request.method not in METHODS:
             return text_response(405, "method not allowed: metadata is read-only")
@@ -151,9 +155,9 @@ class Metadata:
             return text_response(503, "too many concurrent requests; try again")
         self._requests_by_port[port_id] += 1
         try:
-            async with asyncio.timeout(READ_S):
+            async with asyncio.timeout(READ_TIMEOUT_S):
                 body = await request.body.read_all(BODY_BYTES_MAX)
-            async with link_slots, self._free:
+            async with link_slots, self._slots:
                 return await self._forward(port_id, request, body)
         except TimeoutError:
             return text_response(408, "the request took too long to arrive")

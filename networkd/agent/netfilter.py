@@ -22,20 +22,20 @@ ATTRIBUTE = struct.Struct("=HH")
 FAMILY = struct.Struct("=BBH")  # nfgenmsg
 NUMBER = struct.Struct("!I")
 # Mask for an attribute's type without its flags, and the nested flag.
-KIND, NESTED = 0x3FFF, 0x8000
+TYPE_MASK, NESTED = 0x3FFF, 0x8000
 REQUEST, ACKNOWLEDGE, DUMP = 1, 4, 0x300
 ERROR, DONE = 2, 3
 GET_GENERATION, GENERATION_ID = 10 << 8 | 16, 1  # nf_tables.h
 GET, DELETE = 1 << 8 | 1, 1 << 8 | 2  # From nfnetlink_conntrack.h, like all constants below.
-OWN, MARK, ZONE, MARK_MASK = 1, 8, 18, 21
-MARKED = re.compile(re.escape(ATTRIBUTE.pack(8, MARK)) + b"(.{4})", re.DOTALL)
+TUPLE_ORIG, MARK, ZONE, MARK_MASK = 1, 8, 18, 21
+MARK_PATTERN = re.compile(re.escape(ATTRIBUTE.pack(8, MARK)) + b"(.{4})", re.DOTALL)
 # One direction of an IPv4 connection: source, destination, protocol, and ports if the protocol has
 # them.
-SIDE = struct.Struct("!12x4s4x4s8xB3x4xH2x4xH")
+IPV4_TUPLE = struct.Struct("!12x4s4x4s8xB3x4xH2x4xH")
 READ_BYTES = 1 << 18
 BATCH = 64  # Messages per send, so that the replies fit in the socket buffer.
-NAMES = {6: "tcp", 17: "udp", 33: "dccp", 132: "sctp"}
-WITH_PORTS = NAMES.keys() | {136}
+PROTOCOL_NAMES = {6: "tcp", 17: "udp", 33: "dccp", 132: "sctp"}
+WITH_PORTS = PROTOCOL_NAMES.keys() | {136}
 
 
 def attribute(kind: int, value: bytes) -> bytes:
@@ -50,7 +50,7 @@ def attributes(data: memoryview) -> Iterator[tuple[int, memoryview]]:
         length, kind = ATTRIBUTE.unpack_from(data, at)
         if length < ATTRIBUTE.size:
             return
-        yield kind & KIND, data[at + ATTRIBUTE.size : at + length]
+        yield kind & TYPE_MASK, data[at + ATTRIBUTE.size : at + length]
         at += length + (-length % 4)
 
 
@@ -108,7 +108,7 @@ def marks() -> set[int]:
     with _open_socket() as netlink:
         netlink.send(_message(GET, DUMP, b""))
         while HEAD.unpack_from(data := netlink.recv(READ_BYTES))[1] not in {ERROR, DONE}:
-            raw_marks.update(MARKED.findall(data))
+            raw_marks.update(MARK_PATTERN.findall(data))
     return {int(NUMBER.unpack(raw_mark)[0]) for raw_mark in raw_marks}
 
 
@@ -145,22 +145,22 @@ def delete_connections(connections: Iterable[memoryview]) -> int:
 
 def _delete_message(connection: memoryview) -> bytes:
     body = b"".join(
-        attribute(kind | (NESTED if kind == OWN else 0), bytes(value))
+        attribute(kind | (NESTED if kind == TUPLE_ORIG else 0), bytes(value))
         for kind, value in attributes(connection)
-        if kind in {OWN, ZONE}
+        if kind in {TUPLE_ORIG, ZONE}
     )
     return _message(DELETE, ACKNOWLEDGE, body, socket.AF_INET)
 
 
-def flow(connection: memoryview) -> Flow:
+def decode_flow(connection: memoryview) -> Flow:
     """Decode an IPv4 connection into the plan's `Flow`."""
-    source, target, number, _, target_port = SIDE.unpack_from(connection)
-    reply_source, reply_target, _, reply_port, _ = SIDE.unpack_from(
+    source, target, number, _, target_port = IPV4_TUPLE.unpack_from(connection)
+    reply_source, reply_target, _, reply_port, _ = IPV4_TUPLE.unpack_from(
         connection, ATTRIBUTE.unpack_from(connection)[0]
     )
     has_ports = number in WITH_PORTS
     return Flow(
-        NAMES.get(number, str(number)),
+        PROTOCOL_NAMES.get(number, str(number)),
         socket.inet_ntoa(source),
         socket.inet_ntoa(target),
         target_port if has_ports else ANY_PORT,

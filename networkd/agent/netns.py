@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from core.runtime.netns import NAMED
+from core.runtime.netns import NETNS_DIR
 from networkd.plan.plan import MACHINE
 
 CLONE_NEWNET = 0x40000000
@@ -21,7 +21,7 @@ def path_of(name: str) -> Path:
     """Return the path of a named namespace's file."""
     assert name
     assert "/" not in name
-    return NAMED / name
+    return NETNS_DIR / name
 
 
 def command_in_namespace(space: str, *command: str) -> tuple[str, ...]:
@@ -33,7 +33,7 @@ def command_in_namespace(space: str, *command: str) -> tuple[str, ...]:
     return command if space == MACHINE else ("nsenter", f"--net={path_of(space)}", *command)
 
 
-def _set(file: int) -> None:
+def _setns(file: int) -> None:
     if ctypes.CDLL(None, use_errno=True).setns(file, CLONE_NEWNET) != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
@@ -54,12 +54,12 @@ def call_in_namespace(name: str, function: Callable[[], T]) -> T:
     try:
         target = os.open(path_of(name), os.O_RDONLY | os.O_CLOEXEC)
         try:
-            _set(target)
+            _setns(target)
         finally:
             os.close(target)
         try:
             return function()
         finally:
-            _set(original)
+            _setns(original)
     finally:
         os.close(original)

@@ -19,13 +19,13 @@ from networkd.plan.plan import VXLAN, Link, Path
 UP = 1  # IFF_UP
 MAIN_TABLE = 254
 ON_LINK = 4  # RTNH_F_ONLINK
-OF_KERNEL, ADVERTISED = 2, 9  # RTPROT_KERNEL, RTPROT_RA
+RTPROT_KERNEL, RTPROT_RA = 2, 9  # RTPROT_KERNEL, RTPROT_RA
 UNICAST = 1  # RTN_UNICAST
 # Metrics of routes that were added without one. The kernel's own IPv6 routes have 256.
-METRICS = frozenset({None, 1024})
-SETTINGS = File("/proc/sys/net")
-FLOOD = "00:00:00:00:00:00"
-ANYWHERE = {AF_INET: "0.0.0.0", AF_INET6: "::"}  # noqa: S104 - the default route's destination
+DEFAULT_METRICS = frozenset({None, 1024})
+SYSCTL_ROOT = File("/proc/sys/net")
+FLOOD_MAC = "00:00:00:00:00:00"
+DEFAULT_DESTINATION = {AF_INET: "0.0.0.0", AF_INET6: "::"}  # noqa: S104 - the default route's destination
 
 
 def links(
@@ -79,17 +79,19 @@ def paths(kernel: Any, indexes: dict[int, str]) -> frozenset[Path]:
         path
         for family in (AF_INET, AF_INET6)
         for route in kernel.get_routes(family=family, table=MAIN_TABLE)
-        if route["proto"] != ADVERTISED
+        if route["proto"] != RTPROT_RA
         for path in _paths(
-            route, f"{route.get_attr('RTA_DST') or ANYWHERE[family]}/{route['dst_len']}", indexes
+            route,
+            f"{route.get_attr('RTA_DST') or DEFAULT_DESTINATION[family]}/{route['dst_len']}",
+            indexes,
         )
     )
 
 
 def _paths(route: Any, destination: str, indexes: dict[int, str]) -> Iterator[Path]:
     """Yield the next hops of a route. A non-unicast route yields a path with no link."""
-    is_kernel_route, metric = route["proto"] == OF_KERNEL, route.get_attr("RTA_PRIORITY")
-    metric = 0 if is_kernel_route or metric in METRICS else metric
+    is_kernel_route, metric = route["proto"] == RTPROT_KERNEL, route.get_attr("RTA_PRIORITY")
+    metric = 0 if is_kernel_route or metric in DEFAULT_METRICS else metric
     if route["type"] != UNICAST:
         if not is_kernel_route:
             yield Path(destination, "", "", on_link=True, metric=metric)
@@ -114,7 +116,7 @@ def floods(
     for entry in kernel.fdb("dump") if peers_by_link else ():
         name = indexes.get(entry["ifindex"], "")
         peer = entry.get_attr("NDA_DST")
-        if peer and name in peers_by_link and entry.get_attr("NDA_LLADDR") == FLOOD:
+        if peer and name in peers_by_link and entry.get_attr("NDA_LLADDR") == FLOOD_MAC:
             peers_by_link[name].add(str(peer))
     return {name: frozenset(peers) for name, peers in peers_by_link.items()}
 
@@ -124,7 +126,7 @@ def settings(keys: Iterable[str]) -> dict[str, str]:
     values = {}
     for key in keys:
         try:
-            values[key] = (SETTINGS / key).read_text().strip()
+            values[key] = (SYSCTL_ROOT / key).read_text().strip()
         except OSError:
             continue
     return values

@@ -39,7 +39,7 @@ class StateFile:
         except msgspec.MsgspecError as error:
             log.error("%s cannot be read: %s", path, error)
 
-    def complete(self, state: HostState) -> HostState:
+    def merge_retained(self, state: HostState) -> HostState:
         """Return the desired state plus local resources that were not explicitly removed."""
         completed = with_retained(state, self._local_state)
         self.retained, before = unlisted_ports(completed, state), self.retained

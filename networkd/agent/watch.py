@@ -33,7 +33,7 @@ def _aligned(length: int) -> int:
     return (length + ALIGNMENT - 1) & ~(ALIGNMENT - 1)
 
 
-def removed(data: bytes) -> Iterator[str]:
+def removed_links(data: bytes) -> Iterator[str]:
     """Yield the interfaces that a netlink datagram reports as removed.
 
     The removal may be from the namespace or from a bridge.
@@ -68,7 +68,7 @@ def _socket(groups: int = LINK_GROUP) -> socket.socket:
     return netlink
 
 
-class Changes:
+class ChangeDetector:
     """Detector of any change in a namespace since it was last observed.
 
     Its methods run in worker threads.
@@ -105,13 +105,13 @@ class Changes:
             self._sockets.pop(space).close()
 
 
-class Watch:
+class LinkWatcher:
     """Watcher that calls `gone` with the name of each interface a namespace loses."""
 
     def __init__(self, env: Env, space: str, on_removed: Callable[[str], None]) -> None:
         self._env = env
         self._space = space
-        self._gone = on_removed
+        self._on_removed = on_removed
         self._socket: socket.socket | None = None
 
     async def ensure(self) -> None:
@@ -127,8 +127,8 @@ class Watch:
         assert self._socket is not None
         with contextlib.suppress(OSError):  # No events are left, or some were lost.
             while data := self._socket.recv(1 << 16):
-                for name in removed(data):
-                    self._gone(name)
+                for name in removed_links(data):
+                    self._on_removed(name)
 
     def close(self) -> None:
         """Stop listening."""

@@ -45,9 +45,9 @@ class AddressGroups(Resource):
     singular = "address_group"
     plural = "address_groups"
     path = "/v2.0/address-groups"
-    what = "Address group"
+    display_name = "Address group"
     table = security_group.address_group
-    pushed = ("name",)
+    sql_filters = ("name",)
     attributes: ClassVar = {
         **STANDARD,
         **NAMED,
@@ -112,7 +112,7 @@ class AddressGroups(Resource):
             raise bad_request("No addresses were specified.")
         return addresses
 
-    async def _change(
+    async def _set_addresses(
         self, db: Connection, call: ApiRequest, row: Row, addresses: list[str]
     ) -> dict[str, Any]:
         check_revision(call, row)
@@ -131,7 +131,7 @@ class AddressGroups(Resource):
             changing(db, self.service, self.singular, name),
         ):
             row, view = await self.get_with_view(db, call, call.variables["id"])
-            self.permit(call, "add_addresses", target_of(view))
+            self.authorize(call, "add_addresses", target_of(view))
             duplicates = sorted(set(requested) & set(row["addresses"]))
             if duplicates:
                 raise bad_request(
@@ -139,7 +139,7 @@ class AddressGroups(Resource):
                     f"{row['id']}.",
                     "AddressesAlreadyExist",
                 )
-            return await self._change(db, call, row, [*row["addresses"], *requested])
+            return await self._set_addresses(db, call, row, [*row["addresses"], *requested])
 
     async def remove_addresses(self, call: ApiRequest) -> dict[str, Any]:
         """Remove addresses from a group.
@@ -154,7 +154,7 @@ class AddressGroups(Resource):
             changing(db, self.service, self.singular, name),
         ):
             row, view = await self.get_with_view(db, call, call.variables["id"])
-            self.permit(call, "remove_addresses", target_of(view))
+            self.authorize(call, "remove_addresses", target_of(view))
             unknown = sorted(set(requested) - set(row["addresses"]))
             if unknown:
                 raise NetworkFault(
@@ -164,7 +164,7 @@ class AddressGroups(Resource):
                 )
             removed = set(requested)
             rest = [address for address in row["addresses"] if address not in removed]
-            return await self._change(db, call, row, rest)
+            return await self._set_addresses(db, call, row, rest)
 
 
 def _any(value: Any, where: str) -> None:

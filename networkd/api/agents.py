@@ -83,15 +83,15 @@ def view_of(row: Row) -> View:
 class Agents:
     """Request handlers for agents.
 
-    `shown_networks` and `shown_routers` render the resources that agents host.
+    `network_api` and `router_api` render the resources that agents host.
     """
 
     TABLE: ClassVar = host.agent
 
-    def __init__(self, service: Service, shown_networks: Resource, shown_routers: Resource) -> None:
+    def __init__(self, service: Service, network_api: Resource, router_api: Resource) -> None:
         self._service = service
-        self._networks = shown_networks
-        self._routers = shown_routers
+        self._networks = network_api
+        self._routers = router_api
 
     def routes(self) -> list[Route]:
         """Return the routes for agents and scheduling."""
@@ -102,7 +102,9 @@ class Agents:
             Route("PUT", item_path, "update_agent", self.update, 200, _any),
             Route("DELETE", item_path, "delete_agent", self.remove, 204),
             Route("GET", f"{item_path}/l3-routers", "get_l3-routers", self.list_routers),
-            Route("POST", f"{item_path}/l3-routers", "create_l3-router", self.add_router, 201, _any),
+            Route(
+                "POST", f"{item_path}/l3-routers", "create_l3-router", self.add_router, 201, _any
+            ),
             Route(
                 "DELETE",
                 f"{item_path}/l3-routers/{{router_id}}",
@@ -132,10 +134,10 @@ class Agents:
             ),
         ]
 
-    async def _agent(self, db: Connection, call: ApiRequest, kind: str = "") -> Row:
+    async def _load_agent(self, db: Connection, call: ApiRequest, kind: str = "") -> Row:
         name = call.variables["id"]
         if not call.is_allowed("get_agent"):
-            call.absence_is_open = True
+            call.not_found_is_public = True
             raise resource_not_found("Agent", name)
         call.allow()
         for row in await hosts.agents(db, self._service):
@@ -157,7 +159,7 @@ class Agents:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one agent."""
         async with self._service.database.read() as db:
-            return {"agent": view_of(await self._agent(db, call))}
+            return {"agent": view_of(await self._load_agent(db, call))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Update an agent's `admin_state_up` or description."""
@@ -170,14 +172,14 @@ class Agents:
         if "description" in changes:
             columns["description"] = text(255)(changes["description"] or "", "description")
         async with self._service.database.write() as db:
-            row = await self._agent(db, call)
+            row = await self._load_agent(db, call)
             await rows.update(db, self.TABLE, row["id"], columns)
-            return {"agent": view_of(await self._agent(db, call))}
+            return {"agent": view_of(await self._load_agent(db, call))}
 
     async def remove(self, call: ApiRequest) -> None:
         """Delete an agent. It reappears when its host next reports."""
         async with self._service.database.write() as db:
-            row = await self._agent(db, call)
+            row = await self._load_agent(db, call)
             await rows.delete(db, self.TABLE, self.TABLE.c.id == row["id"])
             if not await rows.count(db, self.TABLE, self.TABLE.c.host == row["host"]):
                 await rows.delete(db, hosts.HOSTS, hosts.HOSTS.c.host == row["host"])
@@ -188,7 +190,7 @@ class Agents:
     async def list_routers(self, call: ApiRequest) -> dict[str, Any]:
         """List the routers on an agent's host."""
         async with self._service.database.read() as db:
-            agent = await self._agent(db, call, L3_AGENT)
+            agent = await self._load_agent(db, call, L3_AGENT)
             router_rows = await rows.filter_by(db, routers.TABLE, host=agent["host"])
             return {
                 "routers": [
@@ -205,7 +207,7 @@ class Agents:
         """Schedule a router to an agent's host. Raises a 409 fault if another host has it."""
         name = self._id_from_body(call, "router_id")
         async with self._service.database.write() as db:
-            agent = await self._agent(db, call, L3_AGENT)
+            agent = await self._load_agent(db, call, L3_AGENT)
             row = await routers.get(db, name)
             if row["host"] == agent["host"]:
                 return NULL
@@ -224,7 +226,7 @@ class Agents:
         """Remove a router from an agent, and move it to another live host if there is one."""
         name = call.variables["router_id"]
         async with self._service.database.write() as db:
-            agent = await self._agent(db, call, L3_AGENT)
+            agent = await self._load_agent(db, call, L3_AGENT)
             row = await routers.get(db, name)
             if row["host"] != agent["host"]:
                 raise in_use(
@@ -244,9 +246,9 @@ class Agents:
         call.allow()
         async with self._service.database.read() as db:
             row = await routers.get(db, call.variables["id"])
-            return {"agents": await self._on(db, {row["host"]}, L3_AGENT)}
+            return {"agents": await self._agents_on_hosts(db, {row["host"]}, L3_AGENT)}
 
-    async def _on(self, db: Connection, names: set[str], kind: str) -> Views:
+    async def _agents_on_hosts(self, db: Connection, names: set[str], kind: str) -> Views:
         return [
             view_of(row)
             for row in await hosts.agents(db, self._service)
@@ -255,7 +257,7 @@ class Agents:
 
     # Network scheduling.
 
-    async def _serving(self, db: Connection, network_id: str) -> set[str]:
+    async def _dhcp_hosts(self, db: Connection, network_id: str) -> set[str]:
         dhcp_ports = await rows.filter_by(
             db, port.port, network_id=network_id, device_owner=ports.DHCP
         )
@@ -266,11 +268,11 @@ class Agents:
     async def list_networks(self, call: ApiRequest) -> dict[str, Any]:
         """List the networks for which an agent's host serves DHCP."""
         async with self._service.database.read() as db:
-            agent = await self._agent(db, call, DHCP_AGENT)
+            agent = await self._load_agent(db, call, DHCP_AGENT)
             network_rows = [
                 row
                 for row in await rows.filter_by(db, networks.TABLE)
-                if agent["host"] in await self._serving(db, row["id"])
+                if agent["host"] in await self._dhcp_hosts(db, row["id"])
             ]
             return {
                 "networks": [
@@ -282,9 +284,9 @@ class Agents:
         """Schedule a network to a DHCP agent, even if its host has no guests on the network."""
         name = self._id_from_body(call, "network_id")
         async with self._service.database.write() as db:
-            agent = await self._agent(db, call, DHCP_AGENT)
+            agent = await self._load_agent(db, call, DHCP_AGENT)
             await networks.get(db, name)
-            if agent["host"] in await self._serving(db, name):
+            if agent["host"] in await self._dhcp_hosts(db, name):
                 raise in_use(
                     "NetworkHostedByDHCPAgent",
                     f"The network {name} has been already hosted by the DHCP Agent {agent['id']}.",
@@ -305,7 +307,7 @@ class Agents:
         """
         name = call.variables["network_id"]
         async with self._service.database.write() as db:
-            agent = await self._agent(db, call, DHCP_AGENT)
+            agent = await self._load_agent(db, call, DHCP_AGENT)
             if agent["host"] in await agent_scheduler.hosts_with_guests(db, name):
                 raise bad_request(
                     "The agent cannot be removed: its host serves guests on this network."
@@ -325,7 +327,11 @@ class Agents:
         call.allow()
         async with self._service.database.read() as db:
             row = await networks.get(db, call.variables["id"])
-            return {"agents": await self._on(db, await self._serving(db, row["id"]), DHCP_AGENT)}
+            return {
+                "agents": await self._agents_on_hosts(
+                    db, await self._dhcp_hosts(db, row["id"]), DHCP_AGENT
+                )
+            }
 
 
 def _public(view: View) -> View:

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from core.api.context import RequestContext
 from core.sql import rows
 from core.sql.callbacks import Event
-from core.sql.database import Connection, changed, happened
+from core.sql.database import Connection, changed, record_event
 from core.sql.rows import Row
 from networkd.api.listing import View
 from networkd.api.resource import (
@@ -46,8 +46,8 @@ from networkd.hostsync import hosts
 from networkd.states import ERROR
 from networkd.tables import port, router
 
-SHIFTED_MAX = 1000
-DETAILS = (
+SHIFTED_PORTS_MAX = 1000
+PORT_DETAILS = (
     "name",
     "network_id",
     "mac_address",
@@ -64,9 +64,9 @@ class FloatingIps(Resource):
     singular = "floatingip"
     plural = "floatingips"
     path = "/v2.0/floatingips"
-    what = "Floating IP"
+    display_name = "Floating IP"
     table = router.floatingip
-    pushed = ("floating_network_id", "floating_ip_address", "port_id", "router_id")
+    sql_filters = ("floating_network_id", "floating_ip_address", "port_id", "router_id")
     quota = "floatingip"
     attributes: ClassVar = {
         **STANDARD,
@@ -96,7 +96,8 @@ class FloatingIps(Resource):
         }
         router_columns = router.router.c
         up = sa.select(router_columns.id).where(
-            router_columns.up, router_columns.id.in_({row["router_id"] for row in floating_rows} - {None})
+            router_columns.up,
+            router_columns.id.in_({row["router_id"] for row in floating_rows} - {None}),
         )
         active_routers = {str(name) for name in (await db.execute(up)).scalars()}
         faults = await hosts.faults(db)
@@ -111,7 +112,7 @@ class FloatingIps(Resource):
             {
                 **self._view(row, row["router_id"] in active_routers),
                 **({"status": ERROR} if row["id"] in failed_ids else {}),
-                "port_details": {name: targets[row["port_id"]][name] for name in DETAILS}
+                "port_details": {name: targets[row["port_id"]][name] for name in PORT_DETAILS}
                 if row["port_id"] in targets
                 else None,
                 "port_forwardings": forwarded.get(row["id"], []),
@@ -170,7 +171,7 @@ class FloatingIps(Resource):
         }
         await rows.insert(db, self.table, row)
         changed(db, "floating_ip", row["id"])
-        happened(db, "floating_ip", "create", row)
+        record_event(db, "floating_ip", "create", row)
         await rows.update(db, ports.TABLE, external_port["id"], {"device_id": row["id"]})
         await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, target.port_id)
         return str(row["id"])
@@ -196,7 +197,9 @@ class FloatingIps(Resource):
                 "owned by a different project"
             )
         network_id = row["floating_network_id"]
-        return await floating_ips.resolve_target(db, network_id, internal_port, fixed_address, own=row["id"])
+        return await floating_ips.resolve_target(
+            db, network_id, internal_port, fixed_address, own=row["id"]
+        )
 
     async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
         """Update a floating IP. A null `port_id` disassociates it from its port."""
@@ -220,7 +223,7 @@ class FloatingIps(Resource):
                     "router_id": row["router_id"] if forwards else target.router_id,
                 }
         if columns:
-            await ports.change_floating(db, columns, self.table.c.id == row["id"])
+            await ports.update_floating_ips(db, columns, self.table.c.id == row["id"])
         if columns.get("port_id", row["port_id"]) != row["port_id"]:
             affected_ports = (row["port_id"], columns["port_id"])
             await ports.notify_subscribers(db, self.service, Event.AFTER_UPDATE, *affected_ports)
@@ -284,7 +287,7 @@ class Forwardings(Resource):
     singular = "port_forwarding"
     plural = "port_forwardings"
     path = "/v2.0/floatingips/{floatingip_id}/port_forwardings"
-    what = "Port forwarding"
+    display_name = "Port forwarding"
     rule = "floatingip_port_forwarding"
     table = router.forwarding
     attributes: ClassVar = {
@@ -360,10 +363,15 @@ class Forwardings(Resource):
                 409 if the address has a floating IP.
         """
         internal_port = await ports.get(db, row["internal_port_id"])
-        is_owned = internal_port["project_id"] in {parent["project_id"], context.identity.project_id}
+        is_owned = internal_port["project_id"] in {
+            parent["project_id"],
+            context.identity.project_id,
+        }
         if not is_owned and not context.is_allowed("context_is_admin"):
             raise resource_not_found("Port", internal_port["id"])
-        port_addresses = (await ports.get_addresses(db, [internal_port["id"]])).get(internal_port["id"], [])
+        port_addresses = (await ports.get_addresses(db, [internal_port["id"]])).get(
+            internal_port["id"], []
+        )
         requested_address = row.get("internal_ip_address")
         ipv4 = [
             candidate
@@ -377,8 +385,10 @@ class Forwardings(Resource):
             )
         row["internal_ip_address"] = ipv4[0].address
         external_network_id = parent["floating_network_id"]
-        router_id = await floating_ips.router_between(db, external_network_id, internal_port["id"], ipv4[0])
-        await self._check_unpointed(db, internal_port["id"], ipv4[0].address)
+        router_id = await floating_ips.router_between(
+            db, external_network_id, internal_port["id"], ipv4[0]
+        )
+        await self._check_no_floating_ip(db, internal_port["id"], ipv4[0].address)
         others = await floating_ips.get_forwardings(db, parent["id"])
         if (
             count_shifted_ports(row)
@@ -387,10 +397,10 @@ class Forwardings(Resource):
                 for forwarding in others
                 if forwarding["id"] != row["id"]
             )
-            > SHIFTED_MAX
+            > SHIFTED_PORTS_MAX
         ):
             raise bad_request(
-                f"At most {SHIFTED_MAX} ports of a floating IP can be forwarded in ranges "
+                f"At most {SHIFTED_PORTS_MAX} ports of a floating IP can be forwarded in ranges "
                 "with different internal port numbers."
             )
         is_only = all(forwarding["id"] == row["id"] for forwarding in others)
@@ -413,12 +423,12 @@ class Forwardings(Resource):
                 raise bad_request(
                     f"Port forwarding {other['id']} already uses some of these internal ports."
                 )
-        await ports.change_floating(
+        await ports.update_floating_ips(
             db, {"router_id": router_id}, floating_ips.TABLE.c.id == parent["id"]
         )
         await touch(db, self.service, router.floatingip, parent["id"])
 
-    async def _check_unpointed(self, db: Connection, port_id: str, address_: str) -> None:
+    async def _check_no_floating_ip(self, db: Connection, port_id: str, address_: str) -> None:
         """Raise a 409 fault if a floating IP is associated with the internal address."""
         table = router.floatingip
         if await rows.count(
@@ -454,7 +464,9 @@ class Forwardings(Resource):
         await super().delete(db, context, row)
         name = row["floatingip_id"]
         if not await floating_ips.get_forwardings(db, name):
-            await ports.change_floating(db, {"router_id": None}, floating_ips.TABLE.c.id == name)
+            await ports.update_floating_ips(
+                db, {"router_id": None}, floating_ips.TABLE.c.id == name
+            )
         await touch(db, self.service, router.floatingip, name)
 
 

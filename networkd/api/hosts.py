@@ -58,7 +58,7 @@ class Hosts:
         name = call.variables["host"]
         if not NAME.fullmatch(name):
             raise bad_request("Invalid value for the name of the host.")
-        if not call.identity.speaks_for(name):
+        if not call.identity.may_act_for(name):
             raise forbidden("A host can only act on its own behalf.")
         return name
 
@@ -78,14 +78,16 @@ class Hosts:
         # If several processes may share the database, each must poll to notice the others' changes.
         is_single_process = self._service.database.sqlite
         while True:
-            mark, started = changes.feed.mark, loop.time()
+            mark, started = changes.notifier.mark, loop.time()
             if not await self._is_current(name, known_version):
                 desired = await self._build_state(name)
                 if desired.version != known_version:
                     return ApiResponse(msgspec.json.encode(desired))
             if remaining_s <= 0:
                 return ApiResponse(msgspec.json.encode(HostState(known_version or "", name)))
-            await changes.feed.wait(remaining_s if is_single_process else min(remaining_s, RECHECK_S), mark)
+            await changes.notifier.wait(
+                remaining_s if is_single_process else min(remaining_s, RECHECK_S), mark
+            )
             remaining_s -= loop.time() - started
 
     async def _is_current(self, name: str, version: str | None) -> bool:
@@ -97,7 +99,7 @@ class Hosts:
             or asyncio.get_running_loop().time() > cached.until_s
         ):
             return False
-        return not await self._service.changes.concerns(cached.number, cached.resource_ids)
+        return not await self._service.changes.has_changed(cached.number, cached.resource_ids)
 
     async def _build_state(self, name: str) -> HostState:
         """Build a host's desired state.

@@ -23,7 +23,7 @@ from networkd.converters import (
     integer,
     only_value,
     optional,
-    plain,
+    single_line,
 )
 from networkd.db import floating_ips, networks, ports, security_groups, subnets
 from networkd.db.networks import FLAT, LOCAL, VXLAN
@@ -34,7 +34,7 @@ from networkd.service import UNDERLAY_MTU, VXLAN_NUMBERS, VXLAN_OVERHEAD, ZONE
 from networkd.states import ACTIVE, ERROR
 from networkd.tables import network, port, router
 
-TYPE, PHYSICAL, NUMBER = (
+TYPE, PHYSICAL, SEGMENTATION_ID = (
     "provider:network_type",
     "provider:physical_network",
     "provider:segmentation_id",
@@ -50,9 +50,9 @@ class Networks(Resource):
     singular = "network"
     plural = "networks"
     path = "/v2.0/networks"
-    what = "Network"
+    display_name = "Network"
     table = network.network
-    pushed = ("name",)
+    sql_filters = ("name",)
     flags: ClassVar = {"router:external": "external", "shared": "shared"}
     quota = "network"
     attributes: ClassVar = {
@@ -71,8 +71,8 @@ class Networks(Resource):
         "status": READ_ONLY,
         "subnets": READ_ONLY,
         TYPE: Attribute(optional(choice(VXLAN, FLAT, LOCAL))),
-        PHYSICAL: Attribute(optional(plain(64))),
-        NUMBER: Attribute(optional(integer(1, VXLAN_NUMBERS[1]))),
+        PHYSICAL: Attribute(optional(single_line(64))),
+        SEGMENTATION_ID: Attribute(optional(integer(1, VXLAN_NUMBERS[1]))),
         "vlan_transparent": Attribute(optional(only_value(False)), put=False),
     }
 
@@ -117,7 +117,7 @@ class Networks(Resource):
             "tags": row["tags"],
             TYPE: row["kind"],
             PHYSICAL: row["physical"] or None,
-            NUMBER: row["number"],
+            SEGMENTATION_ID: row["number"],
         }
         if row["external"]:
             view["is_default"] = row["is_default"]
@@ -132,16 +132,18 @@ class Networks(Resource):
         their segment IDs from one query.
         """
         if any(
-            item["is_default"] or item.get(TYPE) or item.get(PHYSICAL) or item.get(NUMBER)
+            item["is_default"] or item.get(TYPE) or item.get(PHYSICAL) or item.get(SEGMENTATION_ID)
             for item in items
         ):
             return await super().create_all(db, context, items)
         numbers, physical_mtus = (
-            await networks.free_numbers(db, len(items)),
+            await networks.free_vxlan_ids(db, len(items)),
             await networks.get_physical_mtus(db),
         )
         new_rows = [
-            self._new_network(item, {"kind": VXLAN, "physical": "", "number": number}, physical_mtus)
+            self._new_network(
+                item, {"kind": VXLAN, "physical": "", "number": number}, physical_mtus
+            )
             for item, number in zip(items, numbers, strict=True)
         ]
         await rows.insert_all(db, self.table, new_rows)
@@ -166,12 +168,12 @@ class Networks(Resource):
             **self.new_row(values),
             **segment,
             "external": values["router:external"],
-            "mtu": chosen_mtu(values.get("mtu", 0), segment, physical_mtus),
+            "mtu": resolve_mtu(values.get("mtu", 0), segment, physical_mtus),
         }
 
     async def _segment(self, db: Connection, values: Row) -> Row:
         kind: str = values.get(TYPE) or VXLAN
-        physical, number = values.get(PHYSICAL), values.get(NUMBER)
+        physical, number = values.get(PHYSICAL), values.get(SEGMENTATION_ID)
         if values.get(TYPE) is None and (physical or number):
             raise invalid("provider:network_type required")
         if kind == FLAT:
@@ -179,15 +181,15 @@ class Networks(Resource):
                 raise invalid("physical_network required for flat provider network")
             if number is not None:
                 raise invalid("segmentation_id prohibited for flat provider network")
-            await networks.check_physical(db, physical)
+            await networks.check_physical_free(db, physical)
         elif physical:
             raise invalid(f"provider:physical_network specified for {kind} network")
         if kind == LOCAL and number is not None:
             raise invalid("segmentation_id prohibited for local provider network")
         if kind == VXLAN and number is None:
-            number = (await networks.free_numbers(db, 1))[0]
+            number = (await networks.free_vxlan_ids(db, 1))[0]
         elif kind == VXLAN and number is not None:
-            await networks.check_number(db, number)
+            await networks.check_vxlan_id_free(db, number)
         return {"kind": kind, "physical": physical or "", "number": number}
 
     async def _check_single_default(self, db: Connection, values: Row, network_id: str) -> None:
@@ -209,28 +211,28 @@ class Networks(Resource):
         """
         del context
         columns = {name: value for name, value in changes.items() if name in self.table.c}
-        for name, column in ((TYPE, "kind"), (PHYSICAL, "physical"), (NUMBER, "number")):
+        for name, column in ((TYPE, "kind"), (PHYSICAL, "physical"), (SEGMENTATION_ID, "number")):
             if name in changes and changes[name] != (row[column] or None):
                 raise invalid("Plugin does not support updating provider attributes.")
         if "mtu" in changes:
-            columns["mtu"] = chosen_mtu(changes["mtu"], row, await networks.get_physical_mtus(db))
+            columns["mtu"] = resolve_mtu(changes["mtu"], row, await networks.get_physical_mtus(db))
             await self._check_mtu_of_subnets(db, row, columns["mtu"])
         if changes.get("is_default"):
             after = {**changes, "router:external": changes.get("router:external", row["external"])}
             await self._check_single_default(db, after, row["id"])
         if row["shared"] and changes.get("shared") is False:
-            await self._check_unshared(db, row)
+            await self._check_can_unshare(db, row)
         if "router:external" in changes:
             columns["external"] = changes["router:external"]
             if row["external"] and not changes["router:external"]:
-                await self._check_inner(db, row)
+                await self._check_external_unused(db, row)
         await rows.update(db, self.table, row["id"], columns)
 
     async def _check_mtu_of_subnets(self, db: Connection, row: Row, mtu: int) -> None:
         for version in {subnet["ip_version"] for subnet in await ports.get_subnets(db, row["id"])}:
             subnets.check_mtu(mtu, version)
 
-    async def _check_unshared(self, db: Connection, row: Row) -> None:
+    async def _check_can_unshare(self, db: Connection, row: Row) -> None:
         table = port.port
         foreign = (
             table.c.network_id == row["id"],
@@ -243,7 +245,7 @@ class Networks(Resource):
                 "projects are using it.",
             )
 
-    async def _check_inner(self, db: Connection, row: Row) -> None:
+    async def _check_external_unused(self, db: Connection, row: Row) -> None:
         gateways = router.router.c.gateway_network_id == row["id"]
         used = router.floatingip.c.floating_network_id == row["id"]
         if await rows.count(db, router.router, gateways) or await rows.count(
@@ -266,7 +268,7 @@ class Networks(Resource):
         await rows.delete(db, self.table, self.table.c.id == row["id"])
 
 
-def chosen_mtu(requested_mtu: int, segment: Row, physical_mtus: Mapping[str, int]) -> int:
+def resolve_mtu(requested_mtu: int, segment: Row, physical_mtus: Mapping[str, int]) -> int:
     """Return the requested MTU, or the default for the network type if it is 0.
 
     Raises:
@@ -275,7 +277,9 @@ def chosen_mtu(requested_mtu: int, segment: Row, physical_mtus: Mapping[str, int
     kind = segment["kind"]
     if not requested_mtu:
         return MTU_DEFAULT[kind]
-    maximum = MTU_MAX[kind] if kind == LOCAL else physical_mtus.get(segment["physical"], MTU_MAX[kind])
+    maximum = (
+        MTU_MAX[kind] if kind == LOCAL else physical_mtus.get(segment["physical"], MTU_MAX[kind])
+    )
     if requested_mtu > maximum:
         raise invalid(f"Requested MTU {requested_mtu} is larger than {maximum}.")
     if requested_mtu < MTU_MIN[4]:

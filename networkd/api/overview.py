@@ -102,7 +102,7 @@ class Overview:
                 "subnet_name": subnet["name"],
                 "ip_version": subnet["ip_version"],
                 "cidr": subnet["cidr"],
-                "total_ips": total(subnet),
+                "total_ips": count_addresses(subnet),
                 "used_ips": used.get(subnet["id"], 0),
             }
             for subnet in subnets
@@ -118,7 +118,7 @@ class Overview:
         }
 
 
-def total(subnet: Row) -> int:
+def count_addresses(subnet: Row) -> int:
     """Return the size of a subnet's allocation pools, or of its CIDR if it has none."""
     pools = subnet["allocation_pools"]
     if pools:

@@ -19,12 +19,12 @@ import sqlalchemy as sa
 from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.route import Route
-from core.cooperative_yield import in_turns
+from core.cooperative_yield import iterate_cooperatively
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.api.listing import Page, View, page, parse_boolean, parse_list_query, select_fields
-from networkd.converters import READ_ONLY, Attribute, array, decode_attributes, plain, text
+from networkd.converters import READ_ONLY, Attribute, array, decode_attributes, single_line, text
 from networkd.db import quotas
 from networkd.fault import NetworkFault, bad_request, malformed, resource_not_found
 from networkd.hostsync.invalidation import changing, notify_hosts
@@ -36,8 +36,8 @@ Conditions = Sequence[sa.ColumnElement[bool]]
 NOT_SENT_TO_HOSTS = frozenset({"name", "description"})  # Attributes that are never sent to hosts.
 BULK_MAX = 500
 LIST_BATCH_SIZE = 200  # Rows that a list processes before yielding to the event loop.
-TAG, TAGS_MAX = plain(255), 50
-MATCH = re.compile(r"revision_number=(\d{1,18})")
+TAG, TAGS_MAX = single_line(255), 50
+IF_MATCH = re.compile(r"revision_number=(\d{1,18})")
 PROJECT = re.compile(r"[A-Za-z0-9_-]{0,64}")
 STANDARD: Mapping[str, Attribute] = {
     "id": READ_ONLY,
@@ -182,22 +182,22 @@ class Resource:
 
     # Policy.
 
-    def permit(self, context: RequestContext, rule: str, target: Mapping[str, Any]) -> None:
+    def authorize(self, context: RequestContext, rule: str, target: Mapping[str, Any]) -> None:
         """Enforce a policy rule, raising a 403 fault if it denies the request."""
         if not context.is_allowed(rule, of=target):
             raise NetworkFault(403, "PolicyNotAuthorized", f"rule:{rule} is disallowed by policy")
         context.allowed = True
 
-    def permit_change(
+    def authorize_update(
         self, context: RequestContext, current: Mapping[str, Any], changes: Mapping[str, Any]
     ) -> None:
         """Authorise an update of attributes on the policy target `current`, or raise 403."""
         target = {**current, **{name: value for name, value in changes.items() if name != "shared"}}
         owned = {**target, "project_id": current["project_id"]}
-        self.permit(context, f"update_{self.rule_suffix}", owned)
-        self._permit_attributes(context, "update", changes, target)
+        self.authorize(context, f"update_{self.rule_suffix}", owned)
+        self._authorize_attributes(context, "update", changes, target)
 
-    def _permit_attributes(
+    def _authorize_attributes(
         self,
         context: RequestContext,
         verb: str,
@@ -211,12 +211,12 @@ class Resource:
                 continue
             if verb == "create" and value == self.attributes[name].default:
                 continue
-            self.permit(context, rule, target)
+            self.authorize(context, rule, target)
             items = value if isinstance(value, list) else [value]
             parts = {part for item in items if isinstance(item, dict) for part in item}
             for part in sorted(parts):
                 if f"{rule}:{part}" in names:
-                    self.permit(context, f"{rule}:{part}", target)
+                    self.authorize(context, f"{rule}:{part}", target)
 
     def _visible(
         self, context: RequestContext, view: View, decisions: dict[Any, bool]
@@ -270,7 +270,7 @@ class Resource:
         self, db: Connection, context: RequestContext, name: str
     ) -> tuple[Row, View]:
         """Return a row that the caller may see and its unredacted view, or raise a 404 fault."""
-        context.absence_is_open = True
+        context.not_found_is_public = True
         statement = sa.select(self.table).where(
             self.table.c.id == name, *self.scope_conditions(context)
         )
@@ -322,7 +322,7 @@ class Resource:
             )
         views = [
             view
-            async for full_view in in_turns(all_views, LIST_BATCH_SIZE)
+            async for full_view in iterate_cooperatively(all_views, LIST_BATCH_SIZE)
             if (view := self._visible(call, full_view, decisions)) is not None
         ]
         return list_response(call, self.plural, page(views, query))
@@ -342,7 +342,7 @@ class Resource:
 
     async def post(self, call: ApiRequest) -> dict[str, Any]:
         """Create one resource, or several in one transaction."""
-        call.absence_is_open = True
+        call.not_found_is_public = True
         await self.prepare(call)
         is_bulk = set(call.body) == {self.plural}
         items = call.body[self.plural] if is_bulk else [self._unwrap_body(call)]
@@ -400,9 +400,9 @@ class Resource:
             cache_key = repr((names, target))
             if cache_key not in permitted:
                 permitted.add(cache_key)
-                self.permit(context, f"create_{self.rule_suffix}", target)
+                self.authorize(context, f"create_{self.rule_suffix}", target)
                 explicit = {name: values[name] for name in names}
-                self._permit_attributes(context, "create", explicit, target)
+                self._authorize_attributes(context, "create", explicit, target)
         if self.quota:
             for project_id, count in counts.items():
                 await quotas.check(db, project_id, self.quota, count)
@@ -416,8 +416,8 @@ class Resource:
         changes = decode_attributes(self.attributes, item, new=False)
         async with self.service.database.write() as db:
             row, view = await self.get_with_view(db, call, call.variables["id"])
-            call.absence_is_open = False
-            self.permit_change(call, target_of(view), changes)
+            call.not_found_is_public = False
+            self.authorize_update(call, target_of(view), changes)
             check_revision(call, row)
             async with self._changing(db, row["id"], changes):
                 await self.update(db, call, row, changes)
@@ -439,7 +439,7 @@ class Resource:
         """Delete one resource."""
         async with self.service.database.write() as db:
             row, view = await self.get_with_view(db, call, call.variables["id"])
-            self.permit(call, f"delete_{self.rule_suffix}", target_of(view))
+            self.authorize(call, f"delete_{self.rule_suffix}", target_of(view))
             check_revision(call, row)
             async with changing(db, self.service, self.singular, row["id"]):
                 await self.delete(db, call, row)
@@ -484,7 +484,7 @@ def check_revision(call: ApiRequest, row: Row) -> None:
     condition = call.request.header("if-match")
     if condition is None:
         return
-    match = MATCH.fullmatch(condition.strip().strip('"'))
+    match = IF_MATCH.fullmatch(condition.strip().strip('"'))
     if match is None:
         raise bad_request("The If-Match header must be revision_number=NUMBER.")
     if int(match[1]) != row["revision_number"]:

@@ -48,7 +48,7 @@ from networkd.states import ACTIVE, ERROR
 from networkd.tables import router
 
 EXTERNAL_FIXED_IP = record({"subnet_id": uuid, "ip_address": address})
-INFO = record(
+GATEWAY_INFO = record(
     {
         "network_id": optional(uuid),
         "enable_snat": boolean,
@@ -65,16 +65,16 @@ class Routers(Resource):
     singular = "router"
     plural = "routers"
     path = "/v2.0/routers"
-    what = "Router"
+    display_name = "Router"
     table = router.router
-    pushed = ("name",)
+    sql_filters = ("name",)
     quota = "router"
     attributes: ClassVar = {
         **STANDARD,
         **NAMED,
         **TAGGED,
         "admin_state_up": Attribute(boolean, True),
-        "external_gateway_info": Attribute(optional(INFO), UNSET),
+        "external_gateway_info": Attribute(optional(GATEWAY_INFO), UNSET),
         "routes": Attribute(ROUTES, [], post=False),
         "availability_zone_hints": Attribute(ZONES, [], put=False),
         "availability_zones": READ_ONLY,
@@ -148,11 +148,11 @@ class Routers(Resource):
         }
         await rows.insert(db, self.table, row)
         info = values.get("external_gateway_info")
-        await self._check_outside(db, context, info)
+        await self._check_gateway_network(db, context, info)
         await routers.set_gateway(db, self.service, row, info)
         return str(row["id"])
 
-    async def _check_outside(
+    async def _check_gateway_network(
         self, db: Connection, context: RequestContext, info: Row | None
     ) -> None:
         """Check that the gateway's network is visible to the caller."""
@@ -166,7 +166,7 @@ class Routers(Resource):
         }
         await rows.update(db, self.table, row["id"], columns)
         if "external_gateway_info" in changes:
-            await self._check_outside(db, context, changes["external_gateway_info"])
+            await self._check_gateway_network(db, context, changes["external_gateway_info"])
             await routers.set_gateway(db, self.service, row, changes["external_gateway_info"])
         if "routes" in changes:
             await self._put_routes(db, row, changes["routes"])
@@ -188,9 +188,9 @@ class Routers(Resource):
 
     # Interfaces.
 
-    async def _for_action(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_for_action(self, db: Connection, call: ApiRequest) -> Row:
         row, view = await self.get_with_view(db, call, call.variables["id"])
-        self.permit(call, call.route.rule, target_of(view))
+        self.authorize(call, call.route.rule, target_of(view))
         check_revision(call, row)
         return row
 
@@ -206,7 +206,7 @@ class Routers(Resource):
             raise bad_request("Either subnet_id or port_id must be specified")
         return ids[0], ids[1]
 
-    async def _check_leave(
+    async def _check_network_owner(
         self, db: Connection, context: RequestContext, network_id: str, description: str
     ) -> None:
         """Raise a 400 fault unless the caller owns the network or is an administrator.
@@ -242,10 +242,12 @@ class Routers(Resource):
             self.service.database.write() as db,
             changing(db, self.service, self.singular, name),
         ):
-            row = await self._for_action(db, call)
+            row = await self._load_for_action(db, call)
             if subnet_id:
                 subnet = await self._subnet(db, call, subnet_id)
-                await self._check_leave(db, call, subnet["network_id"], f"subnet {subnet_id}")
+                await self._check_network_owner(
+                    db, call, subnet["network_id"], f"subnet {subnet_id}"
+                )
                 interface_port = await routers.add_subnet(db, self.service, row, subnet)
                 subnet_ids = [subnet_id]
             else:
@@ -255,7 +257,7 @@ class Routers(Resource):
                 ):
                     raise resource_not_found("Port", interface_port["id"])
                 network_id = interface_port["network_id"]
-                await self._check_leave(db, call, network_id, f"network {network_id}")
+                await self._check_network_owner(db, call, network_id, f"network {network_id}")
                 subnet_ids = await routers.add_port(db, self.service, row, interface_port)
                 if interface_port["host"]:
                     await agent_scheduler.refresh_dhcp(
@@ -272,7 +274,7 @@ class Routers(Resource):
             self.service.database.write() as db,
             changing(db, self.service, self.singular, name),
         ):
-            row = await self._for_action(db, call)
+            row = await self._load_for_action(db, call)
             for interface in await routers.get_interfaces(db, row["id"], INTERFACE):
                 subnet_ids = [choice.subnet_id for choice in interface.addresses]
                 if port_id and interface.port["id"] != port_id:
@@ -288,7 +290,7 @@ class Routers(Resource):
                 removed = [subnet_id] if subnet_id else subnet_ids
                 if port_id:
                     await routers.check_removable(db, row, interface, set(subnet_ids))
-                    await ports.drop(db, interface.port["id"])
+                    await ports.delete_port(db, interface.port["id"])
                 else:
                     await routers.remove_subnet(db, row, interface, removed[0])
                 await touch(db, self.service, self.table, row["id"])
@@ -326,9 +328,9 @@ class Routers(Resource):
             self.service.database.write() as db,
             changing(db, self.service, self.singular, name),
         ):
-            row = await self._for_action(db, call)
-            requested_keys = set(map(_route, requested))
-            after = [route for route in row["routes"] if _route(route) not in requested_keys]
+            row = await self._load_for_action(db, call)
+            requested_keys = set(map(_route_key, requested))
+            after = [route for route in row["routes"] if _route_key(route) not in requested_keys]
             if add:
                 await self._put_routes(db, row, after + requested)
             else:
@@ -337,7 +339,7 @@ class Routers(Resource):
             return {"router": await self.render_one(db, call, row["id"])}
 
 
-def _route(route: dict[str, str]) -> tuple[Net, str]:
+def _route_key(route: dict[str, str]) -> tuple[Net, str]:
     """Return a comparison key for a route, since a CIDR can have several spellings."""
     return ipaddress.ip_network(route["destination"]), route["nexthop"]
 

@@ -27,7 +27,7 @@ from networkd.converters import (
     boolean,
     choice,
     optional,
-    plain,
+    single_line,
     text,
     uuid,
 )
@@ -65,9 +65,9 @@ class SecurityGroups(Resource):
     singular = "security_group"
     plural = "security_groups"
     path = "/v2.0/security-groups"
-    what = "Security group"
+    display_name = "Security group"
     table = security_group.security_group
-    pushed = ("name",)
+    sql_filters = ("name",)
     quota = "security_group"
     attributes: ClassVar = {
         **STANDARD,
@@ -167,9 +167,9 @@ class SecurityGroupRules(Resource):
     singular = "security_group_rule"
     plural = "security_group_rules"
     path = "/v2.0/security-group-rules"
-    what = "Security group rule"
+    display_name = "Security group rule"
     table = security_group.security_group_rule
-    pushed = ("security_group_id",)
+    sql_filters = ("security_group_id",)
     updatable = False
     attributes: ClassVar = {
         **STANDARD,
@@ -180,8 +180,8 @@ class SecurityGroupRules(Resource):
         "port_range_min": Attribute(security.port_value, None),
         "port_range_max": Attribute(security.port_value, None),
         "remote_ip_prefix": Attribute(security.prefix, None),
-        "remote_group_id": Attribute(optional(plain(64)), None),
-        "remote_address_group_id": Attribute(optional(plain(64)), None),
+        "remote_group_id": Attribute(optional(single_line(64)), None),
+        "remote_address_group_id": Attribute(optional(single_line(64)), None),
         "normalized_cidr": READ_ONLY,
         "belongs_to_default_sg": READ_ONLY,
     }
@@ -236,21 +236,21 @@ class SecurityGroupRules(Resource):
     async def _group(self, db: Connection, context: RequestContext, name: str) -> Row:
         """Return a visible security group, cached per request, or raise a 404 fault."""
         cache_key = ("security_group", name)
-        if cache_key not in context.known:
+        if cache_key not in context.row_cache:
             group = await security_groups.get(db, name)
             if not context.is_allowed("get_security_group", of=group):
                 raise resource_not_found("Security group", group["id"])
-            context.known[cache_key] = group
-        return context.known[cache_key]
+            context.row_cache[cache_key] = group
+        return context.row_cache[cache_key]
 
     async def _address_group(self, db: Connection, context: RequestContext, name: str) -> None:
         cache_key = ("address_group", name)
-        if cache_key in context.known:
+        if cache_key in context.row_cache:
             return
         row = await rows.by_id(db, security_group.address_group, name)
         if row is None or not context.is_allowed("get_address_group", of=row):
             raise resource_not_found("Address group", name)
-        context.known[cache_key] = row
+        context.row_cache[cache_key] = row
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
         """Delete a rule and increment the revision of its group."""

@@ -42,7 +42,7 @@ from networkd.tables import network
 PREFIXES = array(cidr, unique=False)
 LENGTH = integer(0, 128)
 LENGTHS = ("min_prefixlen", "max_prefixlen", "default_prefixlen")
-SMALLEST = {4: 8, 6: 64}
+DEFAULT_MIN_PREFIXLEN = {4: 8, 6: 64}
 
 
 class SubnetPools(Resource):
@@ -51,9 +51,9 @@ class SubnetPools(Resource):
     singular = "subnetpool"
     plural = "subnetpools"
     path = "/v2.0/subnetpools"
-    what = "Subnet pool"
+    display_name = "Subnet pool"
     table = network.subnetpool
-    pushed = ("name",)
+    sql_filters = ("name",)
     quota = "subnetpool"
     attributes: ClassVar = {
         **STANDARD,
@@ -120,7 +120,7 @@ class SubnetPools(Resource):
         net = ipaddress.ip_network(values["prefixes"][0])
         min_length = values.get("min_prefixlen")
         max_length = values.get("max_prefixlen")
-        min_length = SMALLEST[net.version] if min_length is None else min_length
+        min_length = DEFAULT_MIN_PREFIXLEN[net.version] if min_length is None else min_length
         default_length = values.get("default_prefixlen")
         row = {
             **self.new_row(values),
@@ -188,7 +188,7 @@ class SubnetPools(Resource):
         prefixes: list[str] = PREFIXES(body["prefixes"], "prefixes")
         return prefixes
 
-    async def _change(self, db: Connection, row: Row, prefixes: list[str]) -> dict[str, Any]:
+    async def _set_prefixes(self, db: Connection, row: Row, prefixes: list[str]) -> dict[str, Any]:
         after = {**row, "prefixes": prefixes}
         prefixes = subnets.check_prefixes(after)
         await rows.update(db, self.table, row["id"], {"prefixes": prefixes})
@@ -200,16 +200,16 @@ class SubnetPools(Resource):
         requested = self._parse_body(call)
         async with self.service.database.write() as db:
             row, view = await self.get_with_view(db, call, call.variables["id"])
-            self.permit(call, "add_prefixes", target_of(view))
+            self.authorize(call, "add_prefixes", target_of(view))
             check_revision(call, row)
-            return await self._change(db, row, [*row["prefixes"], *requested])
+            return await self._set_prefixes(db, row, [*row["prefixes"], *requested])
 
     async def remove_prefixes(self, call: ApiRequest) -> dict[str, Any]:
         """Remove prefixes from a subnet pool, unless a subnet is allocated from them."""
         requested = self._parse_body(call)
         async with self.service.database.write() as db:
             row, view = await self.get_with_view(db, call, call.variables["id"])
-            self.permit(call, "remove_prefixes", target_of(view))
+            self.authorize(call, "remove_prefixes", target_of(view))
             check_revision(call, row)
             rest = subtract_prefixes(row["prefixes"], requested)
             allocated = await subnets.get_pool_subnets(db, row["id"])
@@ -219,7 +219,7 @@ class SubnetPools(Resource):
                     f"Illegal update to prefixes: subnet {uncovered} is allocated from them.",
                     "IllegalSubnetPoolPrefixUpdate",
                 )
-            return await self._change(db, row, rest)
+            return await self._set_prefixes(db, row, rest)
 
 
 def _any(value: Any, where: str) -> None:

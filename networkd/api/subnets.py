@@ -34,8 +34,8 @@ from networkd.converters import (
     integer,
     only_value,
     optional,
-    plain,
     record,
+    single_line,
     uuid,
 )
 from networkd.db import networks, ports, routers, subnets
@@ -56,9 +56,9 @@ class Subnets(Resource):
     singular = "subnet"
     plural = "subnets"
     path = "/v2.0/subnets"
-    what = "Subnet"
+    display_name = "Subnet"
     table = network.subnet
-    pushed = ("name", "network_id", "cidr", "subnetpool_id")
+    sql_filters = ("name", "network_id", "cidr", "subnetpool_id")
     quota = "subnet"
     attributes: ClassVar = {
         **STANDARD,
@@ -74,10 +74,10 @@ class Subnets(Resource):
         "host_routes": Attribute(array(ROUTE), []),
         "ipv6_ra_mode": Attribute(optional(MODES), None, put=False),
         "ipv6_address_mode": Attribute(optional(MODES), None, put=False),
-        "subnetpool_id": Attribute(optional(plain(64)), None, put=False),
+        "subnetpool_id": Attribute(optional(single_line(64)), None, put=False),
         "prefixlen": Attribute(optional(integer(0, 128)), None, put=False),
         "use_default_subnetpool": Attribute(boolean, False, put=False),
-        "service_types": Attribute(array(plain(64)), []),
+        "service_types": Attribute(array(single_line(64)), []),
         "segment_id": Attribute(optional(only_value(None)), None),
         "router:external": READ_ONLY,
         "shared": READ_ONLY,
@@ -177,11 +177,11 @@ class Subnets(Resource):
             values["cidr"] if pool is None else await subnets.allocate_from_pool(db, pool, values)
         )
         net = ipaddress.ip_network(text)
-        subnets.check_net(net, values["ip_version"])
+        subnets.check_cidr(net, values["ip_version"])
         network_row = await visible_network(db, context, values["network_id"])
         subnets.check_mtu(network_row["mtu"], values["ip_version"])
         subnets.check_modes(values, net)
-        subnets.check_names(net, values)
+        subnets.check_dns_and_routes(net, values)
         await subnets.check_no_overlap(db, values["network_id"], net)
         gateway = values["gateway_ip"] if "gateway_ip" in values else default_gateway(net)
         subnets.check_gateway(net, gateway)
@@ -198,7 +198,7 @@ class Subnets(Resource):
         await rows.insert(db, self.table, row)
         await subnets.add_automatic_addresses(db, self.service, row)
         if network_row["external"]:
-            await routers.address_gateways(db, row)
+            await routers.add_gateway_addresses(db, row)
         return str(row["id"])
 
     async def _update_network(self, db: Connection, network_id: str) -> None:
@@ -214,7 +214,7 @@ class Subnets(Resource):
         del context
         net = ipaddress.ip_network(row["cidr"])
         columns = {name: value for name, value in changes.items() if name in self.table.c}
-        subnets.check_names(net, changes)
+        subnets.check_dns_and_routes(net, changes)
         after = {**row, **columns}
         if "enable_dhcp" in changes:
             subnets.check_modes(after, net)
@@ -243,9 +243,9 @@ async def visible_network(db: Connection, context: RequestContext, network_id: s
         Fault: 404 if the network does not exist or is not visible.
     """
     cache_key = ("network", network_id)
-    if cache_key not in context.known:
+    if cache_key not in context.row_cache:
         row = await networks.get(db, network_id)
         if not networks.is_visible(context, row):
             raise resource_not_found("Network", network_id)
-        context.known[cache_key] = row
-    return context.known[cache_key]
+        context.row_cache[cache_key] = row
+    return context.row_cache[cache_key]

@@ -30,13 +30,13 @@ class Tags:
 
     def __init__(self, service: Service, resource: Resource) -> None:
         self._service = service
-        self._kind = resource
+        self._resource = resource
 
     def routes(self) -> list[Route]:
         """Return the tag routes."""
-        suffix = self._kind.rule_suffix
+        suffix = self._resource.rule_suffix
         tag_routes = []
-        for path in dict.fromkeys((self._kind.path, self._kind.path.replace("-", "_"))):
+        for path in dict.fromkeys((self._resource.path, self._resource.path.replace("-", "_"))):
             tags_path, tag_path = f"{path}/{{id}}/tags", f"{path}/{{id}}/tags/{{tag}}"
             tag_routes += [
                 Route("GET", tags_path, f"get_{suffix}:tags", self.list),
@@ -50,16 +50,16 @@ class Tags:
         return tag_routes
 
     async def _row(self, db: Connection, call: ApiRequest) -> Row:
-        row, view = await self._kind.get_with_view(db, call, call.variables["id"])
-        self._kind.permit(call, call.route.rule, target_of(view))
+        row, view = await self._resource.get_with_view(db, call, call.variables["id"])
+        self._resource.authorize(call, call.route.rule, target_of(view))
         return row
 
     async def _put(self, db: Connection, call: ApiRequest, row: Row, tags: list[str]) -> None:
         check_revision(call, row)
         if len(tags) > TAGS_MAX:
             raise bad_request(f"The number of tags exceeds the maximum of {TAGS_MAX}.")
-        await rows.update(db, self._kind.table, row["id"], {"tags": tags})
-        await touch(db, self._service, self._kind.table, row["id"])
+        await rows.update(db, self._resource.table, row["id"], {"tags": tags})
+        await touch(db, self._service, self._resource.table, row["id"])
 
     def _parse_body(self, call: ApiRequest) -> list[str]:
         if set(call.body) != {"tags"}:

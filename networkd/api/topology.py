@@ -161,7 +161,7 @@ class Topology:
                     await routers.check_removable(
                         db, router, leg, {fixed_ip.subnet_id for fixed_ip in leg.addresses}
                     )
-                    await ports.drop(db, leg.port["id"])
+                    await ports.delete_port(db, leg.port["id"])
                 await self._routers.delete(db, call, router)
             row = await rows.by_id(db, networks.TABLE, topology_row["network_id"])
             if row is not None:

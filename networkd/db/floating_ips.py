@@ -11,7 +11,7 @@ from typing import NamedTuple
 import sqlalchemy as sa
 
 from core.sql import rows
-from core.sql.database import Connection, changed, happened
+from core.sql.database import Connection, changed, record_event
 from core.sql.rows import Row
 from networkd.db import networks, ports, routers
 from networkd.db.ports import INTERFACE, PortRequest
@@ -88,7 +88,9 @@ async def resolve_target(
         Fault: 400 if the port has no suitable fixed IP, 404 if no router connects the networks, or
             409 if the fixed IP already has a floating IP.
     """
-    ipv4_addresses = _ipv4_only((await ports.get_addresses(db, [port_row["id"]])).get(port_row["id"], []))
+    ipv4_addresses = _ipv4_only(
+        (await ports.get_addresses(db, [port_row["id"]])).get(port_row["id"], [])
+    )
     if not ipv4_addresses:
         raise bad_request(
             f"Cannot add floating IP to port {port_row['id']} that has no fixed IPv4 addresses"
@@ -185,5 +187,5 @@ async def remove(db: Connection, row: Row) -> None:
     await quarantine.add_floating(db, TABLE.c.id == row["id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     changed(db, "floating_ip", row["id"])
-    happened(db, "floating_ip", "delete", row)
-    await ports.drop(db, row["floating_port_id"])
+    record_event(db, "floating_ip", "delete", row)
+    await ports.delete_port(db, row["floating_port_id"])

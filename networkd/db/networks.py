@@ -52,7 +52,7 @@ def mtu_of(row: Row, physical_mtus: Mapping[str, int]) -> int:
     return int(row["mtu"] if underlay_mtu is None else min(row["mtu"], underlay_mtu))
 
 
-async def free_numbers(db: Connection, count: int) -> list[int]:
+async def free_vxlan_ids(db: Connection, count: int) -> list[int]:
     """Return the `count` lowest unused VXLAN IDs, or raise a 503 fault if too few."""
     used = set((await db.execute(sa.select(TABLE.c.number))).scalars())
     for retained in (await db.execute(sa.select(host.host.c.retained))).scalars():
@@ -67,7 +67,7 @@ async def free_numbers(db: Connection, count: int) -> list[int]:
     return numbers
 
 
-async def check_number(db: Connection, number: int) -> None:
+async def check_vxlan_id_free(db: Connection, number: int) -> None:
     """Raise a 409 fault if a network already uses a VXLAN ID."""
     if await rows.count(db, TABLE, TABLE.c.number == number):
         raise in_use(
@@ -76,7 +76,7 @@ async def check_number(db: Connection, number: int) -> None:
         )
 
 
-async def check_physical(db: Connection, physical: str) -> None:
+async def check_physical_free(db: Connection, physical: str) -> None:
     """Raise a 409 fault if a flat network already uses a physical network."""
     if await rows.count(db, TABLE, TABLE.c.kind == FLAT, TABLE.c.physical == physical):
         raise in_use(

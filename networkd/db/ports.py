@@ -32,7 +32,7 @@ ADDRESSES = port.address
 GROUPS = port.port_group
 MAC_BASE = "fa:16:3e"
 MAC_TRIES = 20
-IN_MAX = 5000
+SQL_IN_MAX = 5000
 
 DHCP = "network:dhcp"
 INTERFACE = "network:router_interface"
@@ -80,7 +80,7 @@ async def notify_subscribers(
 def chunk_ids(names: Iterable[str]) -> Iterable[list[str]]:
     """Split IDs into chunks that fit in one SQL statement."""
     all_names = list(names)
-    return (all_names[at : at + IN_MAX] for at in range(0, len(all_names), IN_MAX))
+    return (all_names[at : at + SQL_IN_MAX] for at in range(0, len(all_names), SQL_IN_MAX))
 
 
 async def get_addresses(db: Connection, port_ids: Iterable[str]) -> dict[str, list[FixedIp]]:
@@ -285,7 +285,9 @@ async def create(
     return row, choices
 
 
-async def change_floating(db: Connection, columns: Row, *conditions: sa.ColumnElement[bool]) -> None:
+async def update_floating_ips(
+    db: Connection, columns: Row, *conditions: sa.ColumnElement[bool]
+) -> None:
     """Update floating IPs, and quarantine those that leave their router as a result."""
     table = router.floatingip
     if "router_id" in columns:
@@ -294,13 +296,13 @@ async def change_floating(db: Connection, columns: Row, *conditions: sa.ColumnEl
     await rows.update_where(db, table, columns, *conditions)
 
 
-async def drop(db: Connection, port_id: str) -> None:
+async def delete_port(db: Connection, port_id: str) -> None:
     """Delete a port and quarantine its addresses.
 
     Its floating IPs are disassociated and its port forwardings are deleted.
     """
     await quarantine.add_ports(db, TABLE.c.id == port_id)
-    await change_floating(db, DISASSOCIATED, router.floatingip.c.port_id == port_id)
+    await update_floating_ips(db, DISASSOCIATED, router.floatingip.c.port_id == port_id)
     table = router.forwarding
     if await rows.delete(db, table, table.c.internal_port_id == port_id):
         await _detach_idle_floating_ips(db)
@@ -309,7 +311,7 @@ async def drop(db: Connection, port_id: str) -> None:
 
 async def release_lost_addresses(db: Connection, port_id: str, remaining: set[str]) -> None:
     """Remove floating IP associations and forwardings to a port's former addresses."""
-    await change_floating(
+    await update_floating_ips(
         db,
         DISASSOCIATED,
         router.floatingip.c.port_id == port_id,
@@ -324,7 +326,7 @@ async def release_lost_addresses(db: Connection, port_id: str, remaining: set[st
 async def _detach_idle_floating_ips(db: Connection) -> None:
     """Clear the router of floating IPs that have neither a port nor a forwarding."""
     table = router.floatingip
-    await change_floating(
+    await update_floating_ips(
         db,
         {"router_id": None},
         table.c.port_id.is_(None),

@@ -16,7 +16,7 @@ from networkd.db.ports import GATEWAY, INTERFACE, PortRequest
 from networkd.fault import NetworkFault, bad_request, in_use, resource_not_found
 from networkd.hostsync import agent_scheduler
 from networkd.hostsync.invalidation import changing
-from networkd.ipam.addresses import AddressRequest, FixedIp, overlap
+from networkd.ipam.addresses import AddressRequest, FixedIp, first_overlap
 from networkd.service import Service
 from networkd.states import PortEvent
 from networkd.tables import network, port, router
@@ -86,7 +86,9 @@ async def check_overlap(
                 if attached["id"] == subnet["id"] and interface.port["id"] != but:
                     raise bad_request(f"Router already has a port on subnet {subnet['id']}")
                 nets = [ipaddress.ip_network(attached["cidr"])]
-                if interface.port["id"] != but and overlap(ipaddress.ip_network(subnet["cidr"]), nets):
+                if interface.port["id"] != but and first_overlap(
+                    ipaddress.ip_network(subnet["cidr"]), nets
+                ):
                     raise bad_request(
                         f"Cidr {subnet['cidr']} of subnet {subnet['id']} overlaps with cidr "
                         f"{attached['cidr']} of subnet {attached['id']}."
@@ -153,7 +155,7 @@ async def _move_gateway(db: Connection, row: Row, fixed_ips: Sequence[Mapping[st
     await ports.put_addresses(db, gateway_port["id"], chosen)
 
 
-async def address_gateways(db: Connection, subnet: Row) -> None:
+async def add_gateway_addresses(db: Connection, subnet: Row) -> None:
     """Allocate an address in a new subnet to each gateway that lacks its IP version.
 
     An external network may get its first subnet after gateways were created.
@@ -165,12 +167,18 @@ async def address_gateways(db: Connection, subnet: Row) -> None:
     addresses = await ports.get_addresses(db, [gateway["id"] for gateway in gateways])
     for gateway in sorted(gateways, key=lambda row: str(row["id"])):
         current = addresses.get(gateway["id"], [])
-        if any(ipaddress.ip_address(fixed_ip.address).version == subnet["ip_version"] for fixed_ip in current):
+        if any(
+            ipaddress.ip_address(fixed_ip.address).version == subnet["ip_version"]
+            for fixed_ip in current
+        ):
             continue
         request = AddressRequest(
             subnet["network_id"], gateway["mac_address"], GATEWAY, tuple(current)
         )
-        retained = [{"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address} for fixed_ip in current]
+        retained = [
+            {"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address}
+            for fixed_ip in current
+        ]
         chosen = await ports.choose_addresses(db, request, [*retained, {"subnet_id": subnet["id"]}])
         await ports.put_addresses(db, gateway["id"], chosen)
 
@@ -194,7 +202,7 @@ async def clear_gateway(db: Connection, row: Row) -> None:
         )
     columns: Row = {"gateway_port_id": None, "gateway_network_id": None, "enable_snat": True}
     await rows.update(db, TABLE, row["id"], columns)
-    await ports.drop(db, row["gateway_port_id"])
+    await ports.delete_port(db, row["gateway_port_id"])
 
 
 # Router interfaces.
@@ -210,14 +218,19 @@ async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) ->
     await check_overlap(db, row["id"], [subnet])
     fixed_ips = [{"subnet_id": subnet["id"], "ip_address": gateway}]
     for interface in await get_interfaces(db, row["id"], INTERFACE):
-        is_same_network = interface.port["network_id"] == subnet["network_id"] and subnet["ip_version"] == 6
+        is_same_network = (
+            interface.port["network_id"] == subnet["network_id"] and subnet["ip_version"] == 6
+        )
         if is_same_network and all(attached["ip_version"] == 6 for attached in interface.subnets):
             retained = [
                 {"subnet_id": fixed_ip.subnet_id, "ip_address": fixed_ip.address}
                 for fixed_ip in interface.addresses
             ]
             request = AddressRequest(
-                subnet["network_id"], interface.port["mac_address"], INTERFACE, tuple(interface.addresses)
+                subnet["network_id"],
+                interface.port["mac_address"],
+                INTERFACE,
+                tuple(interface.addresses),
             )
             choices = await ports.choose_addresses(db, request, retained + fixed_ips)
             await ports.put_addresses(db, interface.port["id"], choices)
@@ -266,7 +279,9 @@ async def add_port(db: Connection, service: Service, row: Row, port_row: Row) ->
     return [choice.subnet_id for choice in choices]
 
 
-async def remove_subnet(db: Connection, row: Row, interface: RouterInterface, subnet_id: str) -> None:
+async def remove_subnet(
+    db: Connection, row: Row, interface: RouterInterface, subnet_id: str
+) -> None:
     """Remove a subnet from a router interface, deleting the port with its last subnet.
 
     Raises:
@@ -277,7 +292,7 @@ async def remove_subnet(db: Connection, row: Row, interface: RouterInterface, su
     if rest:
         await ports.put_addresses(db, interface.port["id"], rest)
     else:
-        await ports.drop(db, interface.port["id"])
+        await ports.delete_port(db, interface.port["id"])
 
 
 async def check_removable(
@@ -285,7 +300,9 @@ async def check_removable(
 ) -> None:
     """Raise a 409 fault if floating IPs or extra routes need any of the subnets."""
     nets = [
-        ipaddress.ip_network(subnet["cidr"]) for subnet in interface.subnets if subnet["id"] in subnet_ids
+        ipaddress.ip_network(subnet["cidr"])
+        for subnet in interface.subnets
+        if subnet["id"] in subnet_ids
     ]
     for route in row["routes"]:
         if any(ipaddress.ip_address(route["nexthop"]) in net for net in nets):
@@ -294,9 +311,13 @@ async def check_removable(
                 f"Router interface for subnet {min(subnet_ids)} on router {row['id']} cannot "
                 "be deleted, as it is required by one or more routes.",
             )
-    floating_rows = await rows.fetch_all(db, sa.select(FLOATING).where(FLOATING.c.router_id == row["id"]))
+    floating_rows = await rows.fetch_all(
+        db, sa.select(FLOATING).where(FLOATING.c.router_id == row["id"])
+    )
     fixed = [
-        floating_ip["fixed_ip_address"] for floating_ip in floating_rows if floating_ip["fixed_ip_address"]
+        floating_ip["fixed_ip_address"]
+        for floating_ip in floating_rows
+        if floating_ip["fixed_ip_address"]
     ]
     fixed += await _forwarded_addresses(db, row["id"])
     if any(ipaddress.ip_address(text) in net for text in fixed for net in nets):
@@ -329,8 +350,14 @@ async def check_routes(db: Connection, row: Row, routes: Sequence[Mapping[str, s
             "RoutesExhausted",
         )
     interfaces = await get_interfaces(db, row["id"])
-    router_addresses = {choice.address for interface in interfaces for choice in interface.addresses}
-    nets = [ipaddress.ip_network(subnet["cidr"]) for interface in interfaces for subnet in interface.subnets]
+    router_addresses = {
+        choice.address for interface in interfaces for choice in interface.addresses
+    }
+    nets = [
+        ipaddress.ip_network(subnet["cidr"])
+        for interface in interfaces
+        for subnet in interface.subnets
+    ]
     for route in routes:
         hop = ipaddress.ip_address(route["nexthop"])
         if ipaddress.ip_network(route["destination"]).version != hop.version:

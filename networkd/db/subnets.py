@@ -22,14 +22,14 @@ from networkd.ipam.addresses import (
     AUTOMATIC_MODES,
     SLAAC_PREFIX,
     FixedIp,
-    compacted,
+    collapse_prefixes,
     eui64,
     first_free_cidr,
+    first_overlap,
     first_uncovered,
     format_address,
     is_host,
     number,
-    overlap,
     space_of,
 )
 from networkd.service import Service
@@ -52,7 +52,7 @@ async def get(db: Connection, subnet_id: str) -> Row:
     return row
 
 
-def check_net(net: Net, version: int) -> None:
+def check_cidr(net: Net, version: int) -> None:
     """Raise a 400 fault if a CIDR cannot be used for a subnet of this IP version."""
     if net.version != version:
         raise invalid(f"ip_version {version} does not match the cidr {net}")
@@ -109,7 +109,7 @@ def check_gateway(net: Net, gateway: str | None) -> None:
         raise invalid(f"Gateway is not valid on subnet {net}: {gateway}")
 
 
-def check_names(net: Net, values: Mapping[str, Any]) -> None:
+def check_dns_and_routes(net: Net, values: Mapping[str, Any]) -> None:
     """Raise a 400 fault if name servers or routes are too many or of the wrong version."""
     if len(values.get("dns_nameservers", ())) > NAMESERVERS_MAX:
         raise bad_request(
@@ -138,7 +138,7 @@ def check_names(net: Net, values: Mapping[str, Any]) -> None:
 async def check_no_overlap(db: Connection, network_id: str, net: Net) -> None:
     """Raise a 400 fault if a CIDR overlaps another subnet of the network."""
     others = [ipaddress.ip_network(row["cidr"]) for row in await ports.get_subnets(db, network_id)]
-    if overlap(net, others) is not None:
+    if first_overlap(net, others) is not None:
         raise invalid(
             f"Requested subnet with cidr: {net} for network: {network_id} overlaps with "
             "another subnet"
@@ -279,7 +279,9 @@ async def allocate_from_pool(db: Connection, pool: Row, values: Mapping[str, Any
         if free_cidr is None:
             raise _allocation_error(f"Insufficient prefix space to allocate subnet size /{length}")
         return free_cidr
-    clash = overlap(ipaddress.ip_network(requested_cidr), map(ipaddress.ip_network, used_cidrs))
+    clash = first_overlap(
+        ipaddress.ip_network(requested_cidr), map(ipaddress.ip_network, used_cidrs)
+    )
     if clash is not None or first_uncovered([requested_cidr], pool["prefixes"]):
         raise _allocation_error(
             "Cannot allocate requested subnet from the available set of prefixes"
@@ -353,4 +355,4 @@ def check_prefixes(pool: Mapping[str, Any]) -> list[str]:
             f"max_prefixlen={maximum}.",
             "IllegalSubnetPoolPrefixBounds",
         )
-    return compacted(str(net) for net in nets)
+    return collapse_prefixes(str(net) for net in nets)

@@ -41,7 +41,7 @@ def is_alive(service: Service, row: Row) -> bool:
     return age_us <= ALIVE_US
 
 
-def _on(column: sa.Column[str], among: Sequence[str]) -> sa.ColumnElement[bool]:
+def _host_condition(column: sa.Column[str], among: Sequence[str]) -> sa.ColumnElement[bool]:
     """Return a condition that matches the hosts in `among`, or any host if it is empty."""
     return column.in_(among) if among else column != ""
 
@@ -53,7 +53,7 @@ async def hosts_with_guests(db: Connection, network_id: str, *among: str) -> set
         .distinct()
         .where(
             PORTS.c.network_id == network_id,
-            _on(PORTS.c.host, among),
+            _host_condition(PORTS.c.host, among),
             PORTS.c.device_owner.not_like("network:%"),
         )
     )
@@ -62,7 +62,10 @@ async def hosts_with_guests(db: Connection, network_id: str, *among: str) -> set
 
 async def assigned_hosts(db: Connection, network_id: str, *among: str) -> set[str]:
     """Return the hosts that an operator assigned to a network, optionally from `among`."""
-    conditions = DHCP_ASSIGNMENTS.c.network_id == network_id, _on(DHCP_ASSIGNMENTS.c.host, among)
+    conditions = (
+        DHCP_ASSIGNMENTS.c.network_id == network_id,
+        _host_condition(DHCP_ASSIGNMENTS.c.host, among),
+    )
     statement = sa.select(DHCP_ASSIGNMENTS.c.host).where(*conditions)
     return {str(name) for name in (await db.execute(statement)).scalars()}
 
@@ -85,12 +88,12 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
     statement = sa.select(PORTS).where(
         PORTS.c.network_id == network_id,
         PORTS.c.device_owner == DHCP,
-        _on(PORTS.c.host, among),
+        _host_condition(PORTS.c.host, among),
     )
     present = await rows.fetch_all(db, statement)
     for row in present:
         if row["host"] not in hosts:
-            await ports.drop(db, row["id"])
+            await ports.delete_port(db, row["id"])
     await _sync_dhcp_addresses(db, [row for row in present if row["host"] in hosts], fixed_ips)
     for name in sorted(hosts - {row["host"] for row in present}):
         project_id = await _owner(db, network_id)
@@ -163,7 +166,9 @@ async def assign_router(db: Connection, row: Row, name: str) -> None:
     await quarantine.add_ports(db, *router_ports)
     await quarantine.add_floating(db, ROUTERS.c.id == row["id"])
     await rows.update(db, ROUTERS, row["id"], {"host": name, "up": False})
-    await rows.update_where(db, PORTS, {"host": name, "status": PortEvent.BOUND.value.to}, *router_ports)
+    await rows.update_where(
+        db, PORTS, {"host": name, "status": PortEvent.BOUND.value.to}, *router_ports
+    )
 
 
 async def schedule_router(db: Connection, service: Service, router_id: str) -> None:

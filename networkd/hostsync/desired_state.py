@@ -191,7 +191,9 @@ def _router(rows: Rows, row: Row) -> Router:
     return Router(
         id=row["id"],
         up=row["admin_state_up"],
-        ports=tuple(_router_port(rows, port) for port in router_ports if port["device_owner"] == INTERFACE),
+        ports=tuple(
+            _router_port(rows, port) for port in router_ports if port["device_owner"] == INTERFACE
+        ),
         gateway=None if gateway_port is None else _router_port(rows, gateway_port),
         gateway_addresses=tuple(hops),
         translate=row["enable_snat"],

@@ -11,7 +11,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.contract import HostReport, HostState
-from networkd.db import networks as networks_of
+from networkd.db import networks as network_db
 from networkd.db import ports, security_groups
 from networkd.hostsync import agent_scheduler, sent_state
 from networkd.hostsync.desired_state import Rows, compose
@@ -22,8 +22,8 @@ from networkd.tables import host, network, port, router, security_group
 
 HOSTS = host.host
 PORTS = port.port
-REPORT_US = 4_000_000  # Interval at which an unchanged report is written to the database.
-GAP_US = 10_000_000  # A longer gap between reports resets the host's start time.
+HEARTBEAT_WRITE_US = 4_000_000  # Interval at which an unchanged report is written to the database.
+RESTART_GAP_US = 10_000_000  # A longer gap between reports resets the host's start time.
 
 
 async def _by_id(db: Connection, table: sa.Table, *where: sa.ColumnElement[bool]) -> dict[str, Row]:
@@ -62,9 +62,9 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
             await db.execute(sa.select(PORTS.c.network_id).distinct().where(on_host))
         ).scalars()
     }
-    physical_mtus = await networks_of.get_physical_mtus(db)
+    physical_mtus = await network_db.get_physical_mtus(db)
     networks = {
-        key: {**row, "mtu": networks_of.mtu_of(row, physical_mtus)}
+        key: {**row, "mtu": network_db.mtu_of(row, physical_mtus)}
         for key, row in (
             await _by_id(db, network.network, network.network.c.id.in_(network_ids))
         ).items()
@@ -92,7 +92,11 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
     )
     member_addresses = await _members(db, remote)
     member_addresses.update(
-        {group_id: () for group_id, row in address_groups.items() if group_id not in member_addresses and row}
+        {
+            group_id: ()
+            for group_id, row in address_groups.items()
+            if group_id not in member_addresses and row
+        }
     )
     known_ids = await sent_state.load_for_host(db, name)
     state = compose(
@@ -204,7 +208,7 @@ async def must_store_report(
     """
     before = await rows.fetch_one(db, sa.select(HOSTS).where(HOSTS.c.host == name))
     now_us = service.now_us()
-    if before is None or now_us - before["heartbeat_us"] >= REPORT_US:
+    if before is None or now_us - before["heartbeat_us"] >= HEARTBEAT_WRITE_US:
         return True
     columns = _columns(report, before["heartbeat_us"])
     return any(before[column] != value for column, value in columns.items())
@@ -222,7 +226,7 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
     if before is None:
         await rows.insert(db, HOSTS, {"host": name, **columns, "started_us": now_us})
     else:
-        if now_us - before["heartbeat_us"] > GAP_US:
+        if now_us - before["heartbeat_us"] > RESTART_GAP_US:
             columns["started_us"] = now_us
         await rows.update_where(db, HOSTS, columns, HOSTS.c.host == name)
     await _add_agents(db, service, name)

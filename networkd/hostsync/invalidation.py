@@ -71,11 +71,11 @@ AFFECTED_QUERIES: Mapping[str, sa.CompoundSelect[Any]] = {
         "address_group": _select_columns(security_group.address_group.c.id),
     }.items()
 }
-UNKNOWN = frozenset({"subnetpool"})
+TYPES_NOT_SENT = frozenset({"subnetpool"})
 
 
 async def _affected_ids(db: Connection, kind: str, names: Sequence[str]) -> set[str]:
-    if kind in UNKNOWN:
+    if kind in TYPES_NOT_SENT:
         return set()
     result = await db.execute(AFFECTED_QUERIES[kind], {"names": list(names)})
     return {str(affected_id) for affected_id in result.scalars() if affected_id}

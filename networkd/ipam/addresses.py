@@ -169,7 +169,7 @@ def check_pools(
     ]
 
 
-def overlap(net: Net, others: Iterable[Net]) -> Net | None:
+def first_overlap(net: Net, others: Iterable[Net]) -> Net | None:
     """Return the first of `others` that overlaps `net`, or None."""
     return next(
         (other for other in others if other.version == net.version and net.overlaps(other)), None
@@ -217,10 +217,10 @@ def allocate_all(
 ) -> list[list[FixedIp]]:
     """Allocate addresses for several ports that are created together. See `allocate`."""
     used = {space.id: set(allocated.get(space.id, ())) for space in spaces}
-    return [_allocated(spaces, used, requested, request) for request, requested in requests]
+    return [_allocate_port(spaces, used, requested, request) for request, requested in requests]
 
 
-def _allocated(
+def _allocate_port(
     spaces: Sequence[AddressSpace],
     used: dict[str, set[int]],
     requested: Sequence[Mapping[str, str]] | None,
@@ -230,11 +230,11 @@ def _allocated(
         used.get(choice.subnet_id, set()).discard(number(choice.address))
     chosen: list[FixedIp] = []
     if requested is None:
-        chosen += _automatic(spaces, used, request)
+        chosen += _allocate_default(spaces, used, request)
     else:
         # Allocate explicit addresses first, so that automatic allocation cannot take them.
         for item in sorted(requested, key=lambda fixed_ip: "ip_address" not in fixed_ip):
-            chosen.append(_requested(spaces, used, item, request))
+            chosen.append(_allocate_requested(spaces, used, item, request))
     if request.owner not in ROUTER_OWNERS:
         chosen_subnets = {choice.subnet_id for choice in chosen}
         for space in spaces:
@@ -247,7 +247,7 @@ def _allocated(
     return chosen
 
 
-def _automatic(
+def _allocate_default(
     spaces: Sequence[AddressSpace], used: dict[str, set[int]], request: AddressRequest
 ) -> list[FixedIp]:
     chosen = []
@@ -284,7 +284,7 @@ def _from_pools(
     )
 
 
-def _requested(
+def _allocate_requested(
     spaces: Sequence[AddressSpace],
     used: dict[str, set[int]],
     item: Mapping[str, str],
@@ -310,13 +310,13 @@ def _requested(
     else:
         raise invalid("IP allocation requires subnet_id or ip_address.")
     if text is not None:
-        return _explicit(target_space, used, text, request)
+        return _allocate_explicit(target_space, used, text, request)
     if target_space.automatic and request.owner not in ROUTER_OWNERS:
         return _reserve(target_space, used, eui64(target_space.net, request.mac), request)
     return _from_pools([target_space], used, request)
 
 
-def _explicit(
+def _allocate_explicit(
     space: AddressSpace, used: dict[str, set[int]], text: str, request: AddressRequest
 ) -> FixedIp:
     address: Ip = ipaddress.ip_address(text)
@@ -347,7 +347,7 @@ def _reserve(
     return FixedIp(space.id, text)
 
 
-def compacted(prefixes: Iterable[str]) -> list[str]:
+def collapse_prefixes(prefixes: Iterable[str]) -> list[str]:
     """Collapse prefixes of one IP version into the shortest sorted list."""
     nets: list[Any] = [ipaddress.ip_network(prefix) for prefix in prefixes]
     return [str(net) for net in ipaddress.collapse_addresses(nets)]
@@ -399,7 +399,7 @@ def subtract_prefixes(prefixes: Iterable[str], removed: Iterable[str]) -> list[s
                 rest += _between(low, first - 1, net)
                 low = max(low, last + 1)
         rest += _between(low, high, net)
-    return compacted(rest)
+    return collapse_prefixes(rest)
 
 
 def _between(first: int, last: int, net: Net) -> list[str]:

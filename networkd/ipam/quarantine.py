@@ -28,11 +28,11 @@ PORTS, ADDRESSES, SUBNETS = port.port, port.address, network.subnet
 FLOATING, ROUTERS, HOSTS = router.floatingip, router.router, host.host
 Condition = sa.ColumnElement[bool]
 # Hosts without an agent are excluded, because they receive no state and never report.
-HELD = sa.select(
+_ADDRESS_QUERY = sa.select(
     ADDRESSES.c.subnet_id, ADDRESSES.c.address, ADDRESSES.c.port_id, HOSTS.c.host
 ).select_from(ADDRESSES)
 PORT_ADDRESSES = (
-    HELD.join(PORTS, PORTS.c.id == ADDRESSES.c.port_id)
+    _ADDRESS_QUERY.join(PORTS, PORTS.c.id == ADDRESSES.c.port_id)
     .join(HOSTS, HOSTS.c.host == PORTS.c.host)
     .join(SUBNETS, SUBNETS.c.id == ADDRESSES.c.subnet_id)
     # DHCP and gateway addresses are exempt. The next router, or the host that the last guest moved
@@ -44,7 +44,7 @@ PORT_ADDRESSES = (
     )
 )
 FLOATING_ADDRESSES = (
-    HELD.join(FLOATING, FLOATING.c.floating_port_id == ADDRESSES.c.port_id)
+    _ADDRESS_QUERY.join(FLOATING, FLOATING.c.floating_port_id == ADDRESSES.c.port_id)
     .join(ROUTERS, ROUTERS.c.id == FLOATING.c.router_id)
     .join(HOSTS, HOSTS.c.host == ROUTERS.c.host)
 )
@@ -75,7 +75,9 @@ async def lift(db: Connection, port_row: Row) -> None:
 
     Entries for the port's former hosts remain until those hosts confirm.
     """
-    await rows.delete(db, TABLE, TABLE.c.port_id == port_row["id"], TABLE.c.host == port_row["host"])
+    await rows.delete(
+        db, TABLE, TABLE.c.port_id == port_row["id"], TABLE.c.host == port_row["host"]
+    )
 
 
 async def add_retained(db: Connection, name: str, retained: Mapping[str, RetainedPort]) -> None:
@@ -138,4 +140,6 @@ async def release(
         return
     still_bound = sa.select(PORTS.c.id).where(PORTS.c.id.in_(port_ids), PORTS.c.host == name)
     wired = port_ids & set(report.ports) - set((await db.execute(still_bound)).scalars())
-    await rows.delete(db, TABLE, TABLE.c.host == name, is_applied, TABLE.c.port_id.in_(port_ids - wired))
+    await rows.delete(
+        db, TABLE, TABLE.c.host == name, is_applied, TABLE.c.port_id.in_(port_ids - wired)
+    )

@@ -36,7 +36,7 @@ class Part(msgspec.Struct, frozen=True):
     elements: dict[str, str] = {}
 
 
-def parts_of(text: str) -> dict[str, Part]:
+def parse_table(text: str) -> dict[str, Part]:
     """Parse a table's text into parts by name, raising ValueError if it is malformed."""
     parts: dict[str, Part] = {}
     lines = iter(line.strip() for line in text.splitlines())
@@ -81,13 +81,13 @@ def _parse_set(kind: str, name: str, rest: str) -> Part:
     return Part(kind, name, match[1], elements={key: value for key, _, value in pairs})
 
 
-def change(before: Table, after: Table) -> str | None:
+def diff_table(before: Table, after: Table) -> str | None:
     """Return the `nft` commands that turn `before` into `after`.
 
     Return None if the table must be replaced instead.
     """
     try:
-        old, new = parts_of(before.text), parts_of(after.text)
+        old, new = parse_table(before.text), parse_table(after.text)
     except ValueError:
         return None
     both = old.keys() & new.keys()

@@ -26,13 +26,13 @@ from networkd.plan.plan import Table
 
 FAMILY, NAME = "inet", "rs_shares"
 # Halves of a connection's mark: the initiating port and the destination port.
-BEGAN, SPOKEN_TO = 0x7FFF0000, 0x00007FFF
+INITIATOR_MASK, RESPONDER_MASK = 0x7FFF0000, 0x00007FFF
 # Set once the first packet has passed this table. Older connections have no owner yet.
 COUNTED = 0x80000000
 # A project gets one eighth of the table, plus another eighth for recently closed connections.
-SHARE = 8
-PART_MAX = 32  # Connections per bucket.
-PARTS_MAX = 1 << 16
+SHARE_DIVISOR = 8
+BUCKET_SIZE = 32  # Connections per bucket.
+BUCKETS_MAX = 1 << 16
 # How long the kernel keeps closed connections. They are not counted, so the rate limit bounds their
 # number.
 CLOSED_S = 10
@@ -45,9 +45,9 @@ SETTINGS = {  # Idle timeouts in seconds (RFC 5382 section 5, RFC 4787 section 4
 }
 
 
-def marked(half: int, number: int) -> tuple[str, str]:
+def mark_expressions(half: int, number: int) -> tuple[str, str]:
     """Return the nft expressions that match and set a port's half of the mark."""
-    value = number << 16 if half == BEGAN else number
+    value = number << 16 if half == INITIATOR_MASK else number
     rest = ~half & 0xFFFFFFFF
     return (
         f"ct mark & {half:#010x} == {value:#010x}",
@@ -57,11 +57,11 @@ def marked(half: int, number: int) -> tuple[str, str]:
 
 def _limits(number: int, conntrack_max: int) -> list[str]:
     """Return a project's set and chain, for a conntrack table of `conntrack_max` entries."""
-    bucket_count = max(conntrack_max // SHARE // PART_MAX, 1)
+    bucket_count = max(conntrack_max // SHARE_DIVISOR // BUCKET_SIZE, 1)
     # A power of two, because a mask selects the bucket.
-    buckets = min(1 << (bucket_count.bit_length() - 1), PARTS_MAX)
-    bucket_limit = max(conntrack_max // SHARE // buckets, 1)
-    rate = max(conntrack_max // SHARE // CLOSED_S, 1)
+    buckets = min(1 << (bucket_count.bit_length() - 1), BUCKETS_MAX)
+    bucket_limit = max(conntrack_max // SHARE_DIVISOR // buckets, 1)
+    rate = max(conntrack_max // SHARE_DIVISOR // CLOSED_S, 1)
     return [
         f"set h_{number} {{ typeof ct id; size {buckets}; flags dynamic; }}",
         f"chain c_{number} {{",
@@ -84,11 +84,11 @@ def _unsecured_port_chains(number: int, share: int) -> list[str]:
     """
     return [
         f"chain b_{number} {{",
-        marked(BEGAN, number)[1],
+        mark_expressions(INITIATOR_MASK, number)[1],
         f"goto c_{share}",
         "}",
         f"chain s_{number} {{",
-        marked(SPOKEN_TO, number)[1],
+        mark_expressions(RESPONDER_MASK, number)[1],
         f"goto c_{share}",
         "}",
     ]
@@ -103,8 +103,8 @@ def table(
 ) -> Table:
     """Return the table that enforces connection limits.
 
-    `ports` holds the host's guest ports. `router_ports` maps each local router port to its project and
-    network. `numbers` holds the mark numbers of all these ports.
+    `ports` holds the host's guest ports. `router_ports` maps each local router port to its project
+    and network. `numbers` holds the mark numbers of all these ports.
 
     Raises:
         ValueError: An ID is invalid, or there are too many shares.
@@ -115,7 +115,8 @@ def table(
         key: f"{port.project_id} {projects.get(port.network_id, '')}" for key, port in ports.items()
     }
     routers = {
-        key: f"{project} {projects.get(network, '')}" for key, (project, network) in router_ports.items()
+        key: f"{project} {projects.get(network, '')}"
+        for key, (project, network) in router_ports.items()
     }
     share_numbers = names.assign_numbers({*guests.values(), *routers.values(), *bridges.values()})
     lines: list[str] = []
@@ -135,15 +136,16 @@ def table(
         by_initiator.append(f"{numbers[port_id] << 16:#010x} : goto c_{share_numbers[share_key]}")
         by_responder.append(f"{numbers[port_id]:#010x} : goto c_{share_numbers[share_key]}")
     by_bridge = [
-        f'"{bridge}" : goto c_{share_numbers[share_key]}' for bridge, share_key in sorted(bridges.items())
+        f'"{bridge}" : goto c_{share_numbers[share_key]}'
+        for bridge, share_key in sorted(bridges.items())
     ]
     lines += [
         _map("began", "mark", by_initiator),
         _map("spoken_to", "mark", by_responder),
         _map("crossed", "ifname", by_bridge),
         "chain counting {",
-        f"meta mark & {BEGAN:#010x} vmap @began",
-        f"meta mark & {SPOKEN_TO:#010x} vmap @spoken_to",
+        f"meta mark & {INITIATOR_MASK:#010x} vmap @began",
+        f"meta mark & {RESPONDER_MASK:#010x} vmap @spoken_to",
         "iifname vmap @crossed",
         "}",
         "chain shares { type filter hook forward priority 1; policy accept;",

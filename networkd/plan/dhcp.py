@@ -18,7 +18,7 @@ from networkd.plan.plan import Service
 
 DOMAIN = "openstacklocal"
 LEASE_S = 86_400
-ROUTED = "network:router_interface"  # The `device_owner` of a router interface.
+ROUTER_INTERFACE = "network:router_interface"  # The `device_owner` of a router interface.
 METADATA = "169.254.169.254/32"
 ANY = {4: "0.0.0.0/0", 6: "::/0"}
 DHCPV6_MODES = frozenset({"dhcpv6-stateful", "dhcpv6-stateless"})
@@ -27,7 +27,7 @@ DHCPV6_MODES = frozenset({"dhcpv6-stateful", "dhcpv6-stateless"})
 RESERVED_HOST_NAMES = frozenset(
     {"gateway", "instance-data", "isatap", "localhost", "metadata", "wpad"}
 )
-NONE = "0.0.0.0"  # noqa: S104 - a DHCP option value, not a bind address
+UNSPECIFIED = "0.0.0.0"  # noqa: S104 - a DHCP option value, not a bind address
 
 
 def tag(identity: str) -> str:
@@ -44,7 +44,7 @@ class Name(NamedTuple):
     """A guest's host name, and the DNS names that resolve to it."""
 
     label: str
-    answered: tuple[str, ...]
+    dns_names: tuple[str, ...]
 
 
 def host_name(dns_name: str, address: str) -> Name:
@@ -166,7 +166,7 @@ def host_lines(network: Network, port: Port, dns_name: str) -> Iterator[str]:
 def name_lines(port: Port, dns_name: str) -> Iterator[str]:
     """Yield the DNS hosts file lines of one port."""
     for fixed_ip in port.addresses:
-        aliases = host_name(dns_name, fixed_ip.address).answered
+        aliases = host_name(dns_name, fixed_ip.address).dns_names
         yield f"{values.address(fixed_ip.address)}\t{' '.join(aliases)}"
 
 
@@ -192,7 +192,7 @@ def _ipv4_options(subnet: Subnet, server_address: str) -> Iterator[str]:
     servers = [values.address(server) for server in subnet.nameservers] or [server_address]
     yield (
         f"{tag_prefix},option:dns-server"
-        if servers == [NONE]
+        if servers == [UNSPECIFIED]
         else f"{tag_prefix},option:dns-server,{','.join(servers)}"
     )
     routes = [(METADATA, server_address)]
@@ -202,7 +202,7 @@ def _ipv4_options(subnet: Subnet, server_address: str) -> Iterator[str]:
     if gateway and all(destination != ANY[4] for destination, _ in routes):
         if ip_address(gateway) not in ip_network(subnet.cidr):
             # A gateway outside the subnet is still on-link.
-            routes.append((f"{gateway}/32", NONE))
+            routes.append((f"{gateway}/32", UNSPECIFIED))
         routes.append((ANY[4], gateway))
     text = ",".join(f"{destination},{via}" for destination, via in routes)
     yield f"{tag_prefix},option:classless-static-route,{text}"
@@ -240,7 +240,7 @@ def upstream(network: Network, name_servers: Iterable[str]) -> Iterator[str]:
 
     Without a router, forwarded queries would only time out.
     """
-    if any(port.owner == ROUTED for port in network.ports):
+    if any(port.owner == ROUTER_INTERFACE for port in network.ports):
         yield from (f"server={values.address(server)}" for server in name_servers)
         yield "bogus-priv"  # External servers cannot resolve private addresses.
 

@@ -31,7 +31,7 @@ from networkd.plan.step import (
     Step,
 )
 
-TABLES = "rs_"  # Name prefix of the agent's nftables tables.
+TABLE_PREFIX = "rs_"  # Name prefix of the agent's nftables tables.
 
 
 class ObservedNamespace(msgspec.Struct, frozen=True):
@@ -56,8 +56,8 @@ EMPTY_NAMESPACE = ObservedNamespace(links={"lo": Link("lo", "", 65_536, up=False
 def is_managed_link(name: str, space: str, host_space: str) -> bool:
     """Return True if the agent created the interface with this name."""
     if space == MACHINE:
-        return name.startswith(f"rs{names.mark(host_space)}")
-    return name.startswith(names.KINDS)
+        return name.startswith(f"rs{names.cloud_suffix(host_space)}")
+    return name.startswith(names.LINK_PREFIXES)
 
 
 def can_update_in_place(desired: Link, observed: Link) -> bool:
@@ -71,7 +71,9 @@ def _tunnel(link: Link) -> tuple[object, ...]:
     return link.number, link.local, link.port, link.device
 
 
-def _links(desired: Namespace, observed: ObservedNamespace, host_space: str) -> Iterator[Step]:
+def _removed_links(
+    desired: Namespace, observed: ObservedNamespace, host_space: str
+) -> Iterator[Step]:
     for name, link in sorted(observed.links.items()):
         if name not in desired.links and is_managed_link(name, desired.name, host_space):
             yield RemoveLink(desired.name, name, desired.owner)
@@ -88,7 +90,7 @@ def _added_links(desired: Namespace, observed: ObservedNamespace) -> Iterator[St
             yield AddLink(desired.name, link, link.owner)
 
 
-def _change(space: str, link: Link, observed: Link | None) -> SetLink | None:
+def _link_update(space: str, link: Link, observed: Link | None) -> SetLink | None:
     """Return the step that updates an interface, or None. A new one gets all settings."""
     mtu = None if observed is not None and observed.mtu == link.mtu else link.mtu
     mac = link.mac if link.mac and (observed is None or observed.mac != link.mac) else None
@@ -101,12 +103,12 @@ def _change(space: str, link: Link, observed: Link | None) -> SetLink | None:
     return SetLink(space, link.name, link.owner, mtu=mtu, mac=mac, master=master, up=up)
 
 
-def _changes(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
+def _link_updates(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
     if not observed.links.get("lo", Link("lo", "", 0)).up:
         yield SetLink(desired.name, "lo", desired.owner, up=True)
     for name, link in desired.links.items():
         existing = observed.links.get(name)
-        change = _change(
+        change = _link_update(
             desired.name,
             link,
             existing if existing and can_update_in_place(link, existing) else None,
@@ -115,7 +117,9 @@ def _changes(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
             yield change
 
 
-def clashes(desired: Namespace, observed: ObservedNamespace) -> dict[tuple[str, str], str]:
+def address_conflicts(
+    desired: Namespace, observed: ObservedNamespace
+) -> dict[tuple[str, str], str]:
     """Return the machine's desired addresses that overlap another interface's network.
 
     The result maps (interface, address) to an error message.
@@ -148,7 +152,7 @@ def is_unmanaged(address: str, link: str) -> bool:
 
 
 def _addresses(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
-    conflicts = clashes(desired, observed)
+    conflicts = address_conflicts(desired, observed)
     for link in [*desired.links, *(("lo",) if "lo" in desired.addresses else ())]:
         owner = desired.links[link].owner if link in desired.links else desired.owner
         planned, actual = (
@@ -207,7 +211,9 @@ def _floods(desired: Namespace, observed: ObservedNamespace) -> Iterator[Step]:
     for link, planned in desired.floods.items():
         owner = desired.links[link].owner
         actual = observed.floods.get(link, frozenset())
-        yield from (RemoveFlood(desired.name, link, peer, owner) for peer in sorted(actual - planned))
+        yield from (
+            RemoveFlood(desired.name, link, peer, owner) for peer in sorted(actual - planned)
+        )
         yield from (AddFlood(desired.name, link, peer, owner) for peer in sorted(planned - actual))
 
 
@@ -237,7 +243,7 @@ def steps(
     if observed is None:
         creation.append(AddNamespace(desired.name, desired.owner))
     current = observed or EMPTY_NAMESPACE
-    creation += _links(desired, current, host_space)
+    creation += _removed_links(desired, current, host_space)
     creation += [
         Setting(desired.name, key, value, desired.owner)
         for key, value in desired.settings.items()
@@ -247,7 +253,7 @@ def steps(
     creation += _rules(desired, current)
     wiring: list[Step] = []
     wiring += _floods(desired, current)
-    changes = list(_changes(desired, current))
+    changes = list(_link_updates(desired, current))
     # Bring taps up last, when their network is ready.
     changes.sort(key=lambda step: isinstance(step, SetLink) and _is_tap(desired, step.name))
     wiring += _addresses(desired, current)

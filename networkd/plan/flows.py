@@ -26,9 +26,9 @@ class Flow(NamedTuple):
     source: str
     target: str
     target_port: int
-    answer_source: str
-    answer_port: int
-    answer_target: str
+    reply_source: str
+    reply_port: int
+    reply_target: str
 
 
 class Translations:
@@ -38,8 +38,8 @@ class Translations:
     """
 
     def __init__(self, router: Router, released: frozenset[str] = frozenset()) -> None:
-        self._left = released
-        self._own, self._translate = snat_address(router), router.translate
+        self._released = released
+        self._snat_address, self._snat_enabled = snat_address(router), router.translate
         self._floating = {
             (floating_ip.outside, floating_ip.inside) for floating_ip in router.floating
         }
@@ -47,22 +47,22 @@ class Translations:
 
     def allow(self, flow: Flow) -> bool:
         """Return True if the router would still translate the connection the same way."""
-        is_dnat, is_snat = flow.target != flow.answer_source, flow.source != flow.answer_target
-        if is_dnat and (flow.answer_source in self._left or not self._inward(flow)):
+        is_dnat, is_snat = flow.target != flow.reply_source, flow.source != flow.reply_target
+        if is_dnat and (flow.reply_source in self._released or not self._allows_dnat(flow)):
             return False
         if not is_snat:
             return True
-        if flow.source in self._left:
+        if flow.source in self._released:
             return False
-        if flow.answer_target == self._own:  # SNAT to the router's address, or a hairpin.
-            return self._translate or is_dnat
-        return (flow.answer_target, flow.source) in self._floating
+        if flow.reply_target == self._snat_address:  # SNAT to the router's address, or a hairpin.
+            return self._snat_enabled or is_dnat
+        return (flow.reply_target, flow.source) in self._floating
 
-    def _inward(self, flow: Flow) -> bool:
-        return (flow.target, flow.answer_source) in self._floating or any(
-            (flow.protocol, flow.target, flow.answer_source)
+    def _allows_dnat(self, flow: Flow) -> bool:
+        return (flow.target, flow.reply_source) in self._floating or any(
+            (flow.protocol, flow.target, flow.reply_source)
             == (forwarding.protocol, forwarding.outside, forwarding.inside)
             and forwarding.outside_ports[0] <= flow.target_port <= forwarding.outside_ports[1]
-            and flow.answer_port == forwarding.inner(flow.target_port)
+            and flow.reply_port == forwarding.internal_port(flow.target_port)
             for forwarding in self._forwardings
         )

@@ -19,20 +19,20 @@ from collections.abc import Iterable, Mapping
 
 from networkd.contract import Group, Port, Rule
 from networkd.plan import names, values
-from networkd.plan.conntrack_limits import BEGAN, COUNTED, SPOKEN_TO, marked
+from networkd.plan.conntrack_limits import COUNTED, INITIATOR_MASK, RESPONDER_MASK, mark_expressions
 from networkd.plan.plan import Table
 from networkd.plan.port_security import nft_operand, sources
 from networkd.protocols import number_of
 
 FAMILY, NAME = "inet", "rs_groups"
-SENT, RECEIVED = "egress", "ingress"
-SIDES = {SENT: "e", RECEIVED: "i"}
-OTHER = {SENT: RECEIVED, RECEIVED: SENT}
-REMOTE_ADDRESS_FIELD = {SENT: "daddr", RECEIVED: "saddr"}
+EGRESS, INGRESS = "egress", "ingress"
+CHAIN_PREFIXES = {EGRESS: "e", INGRESS: "i"}
+OPPOSITE = {EGRESS: INGRESS, INGRESS: EGRESS}
+REMOTE_ADDRESS_FIELD = {EGRESS: "daddr", INGRESS: "saddr"}
 VERSIONS = {"IPv4": 4, "IPv6": 6}
 WITH_PORTS = frozenset({6, 17, 33, 132, 136})
 # IPv6 extension headers, which are matched by next header instead of by payload protocol.
-IN_HEADERS = frozenset({0, 43, 44, 60})
+EXTENSION_HEADERS = frozenset({0, 43, 44, 60})
 # ICMP types that start a connection, with their reply types (nf_conntrack_proto_icmp, …_icmpv6).
 ICMP_REPLY_TYPES = {
     1: {8: 0, 13: 14, 15: 16, 17: 18},
@@ -40,12 +40,12 @@ ICMP_REPLY_TYPES = {
 }
 ALWAYS_ALLOWED = {
     # Always allow DHCP, neighbour discovery and MLD. Spoofed packets are dropped before this point.
-    SENT: (
+    EGRESS: (
         "udp sport 68 udp dport 67 accept",
         "udp sport 546 udp dport 547 accept",
         "icmpv6 type { 130, 131, 132, 133, 135, 136, 143 } accept",
     ),
-    RECEIVED: (
+    INGRESS: (
         "udp sport 67 udp dport 68 accept",
         "udp sport 547 udp dport 546 accept",
         "icmpv6 type { 130, 131, 132, 134, 135, 136, 143 } accept",
@@ -75,7 +75,7 @@ def _protocol(rule: Rule) -> str:
     number = number_of(rule.protocol, rule.ethertype)
     if number is None:
         return ""
-    if number in IN_HEADERS and rule.ethertype == "IPv6":
+    if number in EXTENSION_HEADERS and rule.ethertype == "IPv6":
         return f"ip6 nexthdr {number} "
     text = f"meta l4proto {number} "
     if number in WITH_PORTS and (ports := _ports(rule)):
@@ -93,7 +93,7 @@ def _reply_matches(rule: Rule) -> list[str]:
     number = number_of(rule.protocol, rule.ethertype)
     if number is None:
         return [""]
-    if number in IN_HEADERS and rule.ethertype == "IPv6":
+    if number in EXTENSION_HEADERS and rule.ethertype == "IPv6":
         return [f"ip6 nexthdr {number} "]
     errors = f"ct state related ct original protocol {number} "
     if number in WITH_PORTS and (ports := _ports(rule)):
@@ -157,7 +157,11 @@ def return_traffic_matches(rule: Rule, members: Mapping[str, Iterable[str]]) -> 
         ValueError: The rule is invalid.
     """
     remote = _remote_match(rule, members, "ct original ")
-    return [] if remote is None else [remote + protocol_match for protocol_match in _reply_matches(rule)]
+    return (
+        []
+        if remote is None
+        else [remote + protocol_match for protocol_match in _reply_matches(rule)]
+    )
 
 
 def group_chains(group: Group, side: str, members: Mapping[str, Iterable[str]]) -> list[str]:
@@ -173,7 +177,7 @@ def group_chains(group: Group, side: str, members: Mapping[str, Iterable[str]]) 
         if group.stateful
         else ()
     )
-    name = f"{SIDES[side]}_{names.symbol(group.id)}"
+    name = f"{CHAIN_PREFIXES[side]}_{names.symbol(group.id)}"
     lines = [f"chain g{name} {{", *(f"{expression}accept" for expression in sorted(forward)), "}"]
     return [
         *lines,
@@ -209,9 +213,11 @@ def _conntrack_rules(number: int, side: str, groups: list[Group]) -> list[str]:
 
     Connections that the port initiated use its egress rules, and others use its ingress rules.
     """
-    original_mask, reply_mask = (BEGAN, SPOKEN_TO) if side == SENT else (SPOKEN_TO, BEGAN)
-    match_original, set_original = marked(original_mask, number)
-    match_reply, set_reply = marked(reply_mask, number)
+    original_mask, reply_mask = (
+        (INITIATOR_MASK, RESPONDER_MASK) if side == EGRESS else (RESPONDER_MASK, INITIATOR_MASK)
+    )
+    match_original, set_original = mark_expressions(original_mask, number)
+    match_reply, set_reply = mark_expressions(reply_mask, number)
     # Connections that started before ownership marks were in place.
     ownerless = f"ct mark & {COUNTED:#010x} == 0x00000000"
     lines = [
@@ -221,7 +227,10 @@ def _conntrack_rules(number: int, side: str, groups: list[Group]) -> list[str]:
     ]
     for group in groups:
         name = names.symbol(group.id)
-        replies_chain, errors_chain = f"b{SIDES[OTHER[side]]}_{name}", f"b{SIDES[side]}_{name}"
+        replies_chain, errors_chain = (
+            f"b{CHAIN_PREFIXES[OPPOSITE[side]]}_{name}",
+            f"b{CHAIN_PREFIXES[side]}_{name}",
+        )
         lines.append(f"ct direction reply {match_reply} jump {replies_chain}")
         lines.append(f"ct state related ct direction original {match_original} jump {errors_chain}")
     return lines
@@ -229,13 +238,13 @@ def _conntrack_rules(number: int, side: str, groups: list[Group]) -> list[str]:
 
 def port_chain(number: int, side: str, groups: list[Group], port: Port) -> list[str]:
     """Return a port's chain for one direction. Invalid values raise ValueError."""
-    lines = [f"chain {SIDES[side]}_{number} {{"]
+    lines = [f"chain {CHAIN_PREFIXES[side]}_{number} {{"]
     if all(group.stateful for group in groups):
-        if side == RECEIVED:
+        if side == INGRESS:
             lines += _stale_address_rules(port)
         lines += _conntrack_rules(number, side, groups)
     lines += ALWAYS_ALLOWED[side]
-    lines += [f"jump g{SIDES[side]}_{names.symbol(group.id)}" for group in groups]
+    lines += [f"jump g{CHAIN_PREFIXES[side]}_{names.symbol(group.id)}" for group in groups]
     return [*lines, "drop", "}"]
 
 
@@ -274,15 +283,15 @@ def table(
     """
     lines = _sets((rule for group in groups.values() for rule in group.rules), members)
     for _, group in sorted(groups.items()):
-        lines += group_chains(group, SENT, members) + group_chains(group, RECEIVED, members)
+        lines += group_chains(group, EGRESS, members) + group_chains(group, INGRESS, members)
     sent, received = [], []
     for port_id, port in sorted(ports.items()):
         number = numbers[port_id]
         port_groups = [
             groups[group_id] for group_id in sorted(set(port.groups)) if group_id in groups
         ]
-        lines += port_chain(number, SENT, port_groups, port) + port_chain(
-            number, RECEIVED, port_groups, port
+        lines += port_chain(number, EGRESS, port_groups, port) + port_chain(
+            number, INGRESS, port_groups, port
         )
         sent.append(f"{number << 16:#010x} : jump e_{number}")
         received.append(f"{number:#010x} : jump i_{number}")
@@ -293,8 +302,8 @@ def table(
         "chain zones { type filter hook prerouting priority -300; policy accept;",
         *zone_lines,
         "}",
-        _verdict_map(SENT, -1, "0xffff0000", sent),
-        _verdict_map(RECEIVED, 0, "0x0000ffff", received),
+        _verdict_map(EGRESS, -1, "0xffff0000", sent),
+        _verdict_map(INGRESS, 0, "0x0000ffff", received),
         'chain input { type filter hook input priority 0; policy accept; iifname "br*" drop; }',
     ]
     return Table(FAMILY, NAME, "\n".join(lines))

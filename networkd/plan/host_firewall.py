@@ -15,13 +15,13 @@ from collections.abc import Iterable, Mapping
 from ipaddress import ip_address, ip_interface
 
 from networkd.plan import names, values
-from networkd.plan.diff import TABLES
+from networkd.plan.diff import TABLE_PREFIX
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import VXLAN, Link, Table
 from networkd.plan.port_security import nft_operand
 
 FAMILY = "inet"
-NUMBER = "@th,96,24"  # The VXLAN ID, 12 bytes into the UDP datagram (RFC 7348 section 5).
+VXLAN_ID = "@th,96,24"  # The VXLAN ID, 12 bytes into the UDP datagram (RFC 7348 section 5).
 HEADERS = {4: "ip", 6: "ip6"}
 # Container and VM bridges that other programs' rules protect. Their published ports use DNAT and
 # stay reachable.
@@ -36,12 +36,12 @@ SETTINGS = {  # Settings of a machine that performs NAT.
 
 def name(host_space: str) -> str:
     """Return the table's name, which is unique for each cloud on the machine."""
-    return f"{TABLES}{names.mark(host_space)}"
+    return f"{TABLE_PREFIX}{names.cloud_suffix(host_space)}"
 
 
 def guest_traffic_match(host_space: str) -> str:
     """Return a match for guest traffic from physical networks that end in the machine."""
-    return f'iifname "rs{names.mark(host_space)}*"'
+    return f'iifname "rs{names.cloud_suffix(host_space)}*"'
 
 
 def _set(title: str, kind: str, elements: Iterable[str]) -> str:
@@ -64,12 +64,12 @@ def _tunnels(host_config: HostConfig, tunnels: Mapping[Link, frozenset[str]]) ->
         else "fib saddr . iif oif missing drop"
     )
     return [
-        _set("numbers", NUMBER, {f"{link.number:#x}" for link in tunnels}),
-        _set("peers", f"{header} saddr . {header} daddr . {NUMBER}", peers),
+        _set("numbers", VXLAN_ID, {f"{link.number:#x}" for link in tunnels}),
+        _set("peers", f"{header} saddr . {header} daddr . {VXLAN_ID}", peers),
         "chain tunnels {",
         f"{guest_traffic_match(host_config.host_space)} drop",
         interface_check,
-        f"{header} saddr . {header} daddr . {NUMBER} @peers accept",
+        f"{header} saddr . {header} daddr . {VXLAN_ID} @peers accept",
         "drop",
         "}",
     ]
@@ -119,7 +119,7 @@ def table(
         ),
     ]
     if tunnels:
-        lines.append(f"udp dport {int(host_config.tunnel_port)} {NUMBER} @numbers goto tunnels")
+        lines.append(f"udp dport {int(host_config.tunnel_port)} {VXLAN_ID} @numbers goto tunnels")
     lines.append("}")
     if masqueraded := sorted(map(values.cidr, nat)):
         nat_operand = nft_operand(masqueraded)

@@ -13,8 +13,8 @@ from networkd.contract import tap_name
 from networkd.plan.values import identifier
 
 # Interface name prefixes in the agent's namespaces.
-KINDS = ("br", "vx", "tap", "leg", "phy", "port")
-NUMBERS = 0x7FFF  # Marks and zones range from 1 to this value.
+LINK_PREFIXES = ("br", "vx", "tap", "leg", "phy", "port")
+NUMBER_MAX = 0x7FFF  # Marks and zones range from 1 to this value.
 
 
 def bridge(network_id: str) -> str:
@@ -49,10 +49,10 @@ def uplink_veth(physical: str) -> str:
 
 def machine_veth(host_space: str, physical: str) -> str:
     """Return the name of the machine-side veth of a physical network."""
-    return f"rs{mark(host_space)}{digest(physical)[:4]}"
+    return f"rs{cloud_suffix(host_space)}{digest(physical)[:4]}"
 
 
-def mark(host_space: str) -> str:
+def cloud_suffix(host_space: str) -> str:
     """Return the eight digits that distinguish the clouds on one machine."""
     return host_space.rpartition("-")[2][:8]
 
@@ -87,14 +87,14 @@ def assign_numbers(ids: Iterable[str]) -> dict[str, int]:
         ValueError: There are too many IDs.
     """
     sorted_ids = sorted(set(ids))
-    if len(sorted_ids) > NUMBERS // 2:
+    if len(sorted_ids) > NUMBER_MAX // 2:
         raise ValueError(f"{len(sorted_ids)} IDs are more than one host can have")
     used: set[int] = set()
     number_by_id: dict[str, int] = {}
     for identity in sorted_ids:
-        number = int(digest(identity), 16) % NUMBERS
+        number = int(digest(identity), 16) % NUMBER_MAX
         while number + 1 in used:
-            number = (number + 1) % NUMBERS
+            number = (number + 1) % NUMBER_MAX
         used.add(number + 1)
         number_by_id[identity] = number + 1
     return number_by_id

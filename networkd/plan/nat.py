@@ -37,7 +37,7 @@ def forwarding_rule(forwarding: Forwarding) -> str:
     return f"{match}dnat ip to th dport map {{ {pairs} }}"
 
 
-def pair(floating_ip: FloatingIp) -> tuple[str, str]:
+def address_pair(floating_ip: FloatingIp) -> tuple[str, str]:
     """Return a floating IP's external and internal IPv4 address, or raise ValueError."""
     addresses = values.address(floating_ip.outside), values.address(floating_ip.inside)
     if any(values.version(address) != 4 for address in addresses):
@@ -61,7 +61,7 @@ def snat_address(router: Router) -> str:
     )
 
 
-def _incoming(router: Router, gateway: str) -> list[str]:
+def _dnat_chain(router: Router, gateway: str) -> list[str]:
     lines = ["chain incoming { type nat hook prerouting priority -100; policy accept;"]
     if gateway:
         lines += [
@@ -72,7 +72,7 @@ def _incoming(router: Router, gateway: str) -> list[str]:
     return [*lines, "}"]
 
 
-def _outgoing(router: Router, gateway: str) -> list[str]:
+def _snat_chain(router: Router, gateway: str) -> list[str]:
     lines = ["chain outgoing { type nat hook postrouting priority 100; policy accept;"]
     router_address = snat_address(router)
     if gateway:
@@ -123,7 +123,7 @@ def table(router: Router, sources: Sequence[str] = ()) -> Table:
         ValueError: An address or port forwarding is invalid.
     """
     gateway = names.namespace_veth(router.gateway.port_id) if router.gateway else ""
-    floating = list(map(pair, router.floating))
+    floating = list(map(address_pair, router.floating))
     # If an internal address has two floating IPs, outbound traffic uses the lower one.
     snat_map = {inside: outside for outside, inside in sorted(floating, reverse=True)}
     lines = [
@@ -133,7 +133,7 @@ def table(router: Router, sources: Sequence[str] = ()) -> Table:
         *_filter_chains(router, gateway),
         # The network namespaces serve DHCPv6, not the router.
         *metadata_limits.lines("udp dport 547 drop"),
-        *_incoming(router, gateway),
-        *_outgoing(router, gateway),
+        *_dnat_chain(router, gateway),
+        *_snat_chain(router, gateway),
     ]
     return Table(FAMILY, NAME, "\n".join(lines))

@@ -104,7 +104,9 @@ def uplink(network: Network, host_config: HostConfig) -> tuple[Link, Link, froze
         return None
     bridge_end_name = names.uplink_veth(network.physical)
     machine_bridge = host_config.bridges.get(network.physical, "")
-    bridge_end = Link(bridge_end_name, VETH, mtu(network), owner=network.id, master=names.bridge(network.id))
+    bridge_end = Link(
+        bridge_end_name, VETH, mtu(network), owner=network.id, master=names.bridge(network.id)
+    )
     machine_end = Link(
         names.machine_veth(host_config.host_space, network.physical),
         VETH,
@@ -163,13 +165,13 @@ def service_namespace(network: Network, host_config: HostConfig) -> Namespace | 
         owner=network.id,
         links={device: link},
         addresses={device: port_addresses, "lo": frozenset({METADATA})},
-        paths=frozenset(_default(network, port, device)),
+        paths=frozenset(_default_route(network, port, device)),
         settings=SETTINGS,
         tables=(metadata_limits.table(),),
     )
 
 
-def _default(network: Network, port: Port, device: str) -> Iterator[Path]:
+def _default_route(network: Network, port: Port, device: str) -> Iterator[Path]:
     """Yield a default route via the gateway, for DNS replies to routed subnets."""
     subnet_ids = {fixed_ip.subnet_id for fixed_ip in port.addresses}
     for subnet in network.subnets:

@@ -37,7 +37,7 @@ PORT_CACHE_SIZE = (
 )
 # MAC limit and timeout for a port without port security. The timeout matches the bridge's ageing
 # time.
-MACS_MAX, MACS_S = 1024, 300
+MACS_MAX, MAC_TIMEOUT_S = 1024, 300
 UNSPECIFIED = "0.0.0.0"  # noqa: S104 - the source of a DHCP client, not a listener
 UNADDRESSED = (  # ICMPv6 types that a host may send before it has an address.
     "{ nd-neighbor-solicit, nd-router-solicit, mld-listener-report, mld2-listener-report }"
@@ -181,7 +181,7 @@ def unsecured_port_chains(number: int, port: Port) -> tuple[str, ...]:
     return (
         (
             f"set k_{number} {{ type ether_addr; size {MACS_MAX}; flags dynamic,timeout; timeout "
-            f"{MACS_S}s; }}"
+            f"{MAC_TIMEOUT_S}s; }}"
         ),
         f"chain u_{number} {{",
         _metadata_source_rule(port),
@@ -272,7 +272,7 @@ class Tunnels(NamedTuple):
 
     nodes: frozenset[str] = frozenset()
     port: int = TUNNEL_PORT
-    widths: Mapping[str, int] = MappingProxyType({})
+    mtus: Mapping[str, int] = MappingProxyType({})
 
 
 NO_TUNNELS = Tunnels()
@@ -310,7 +310,7 @@ def table(
         for device in non_guest_links.get(names.bridge(guest.network_id), ())
     )
     lines = [*_set("elsewhere", sorted(local_macs)), *_uplink_chain(tunnels.nodes, tunnels.port)]
-    lines += _mss_clamp_rules(tunnels.widths)
+    lines += _mss_clamp_rules(tunnels.mtus)
     senders, receivers = [], []
     for port_id, port in sorted(ports.items()):
         number = numbers[port_id]

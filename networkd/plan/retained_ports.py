@@ -43,7 +43,9 @@ def with_retained(state: HostState, previous: HostState) -> HostState:
         for network in retained.networks
         if network.id in networks or network.number not in used_vxlan_ids
     }
-    routers = tuple(router for router in retained.routers if usable.issuperset(_networks_of(router)))
+    routers = tuple(
+        router for router in retained.routers if usable.issuperset(_networks_of(router))
+    )
     retained = msgspec.structs.replace(retained, routers=routers)
     needed = usable.intersection(_used_network_ids(retained))
     if not needed:
@@ -98,7 +100,11 @@ def _used_network_ids(state: HostState) -> Iterator[str]:
 
 
 def _networks_of(router: Router) -> Iterator[str]:
-    yield from (router_port.network_id for router_port in (*router.ports, router.gateway) if router_port is not None)
+    yield from (
+        router_port.network_id
+        for router_port in (*router.ports, router.gateway)
+        if router_port is not None
+    )
 
 
 def _merge_network(network: Network, retained: Network) -> Network:

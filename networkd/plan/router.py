@@ -130,7 +130,8 @@ def paths(router: Router) -> Iterator[Path]:
             next_hops = extra.pop(destination)
             for half in map(str, network.subnets()):
                 halves = [
-                    msgspec.structs.replace(hop, destination=half, on_link=True) for hop in next_hops
+                    msgspec.structs.replace(hop, destination=half, on_link=True)
+                    for hop in next_hops
                 ]
                 extra.setdefault(half, halves)
     for next_hops in extra.values():

@@ -36,7 +36,7 @@ Part = TypeVar("Part")
 INVALID_INPUT_ERRORS = (ValueError, KeyError)
 
 
-class Draft:
+class PlanBuilder:
     """A plan under construction."""
 
     def __init__(self, state: HostState, host_config: HostConfig) -> None:
@@ -60,7 +60,9 @@ class Draft:
         self.translations: dict[str, Router] = {}
         self.holders: dict[str, frozenset[tuple[str, str]]] = {}
 
-    def add(self, plan_resource: Callable[[Item], None], resource: Item, before: Item | None) -> None:
+    def add(
+        self, plan_resource: Callable[[Item], None], resource: Item, before: Item | None
+    ) -> None:
         """Plan a network or router, falling back to `before` if the new one is invalid."""
         try:
             plan_resource(resource)
@@ -105,7 +107,7 @@ class Draft:
         self.networks[net.id] = net
         self.links |= {link.name: link for link in links}
         if space is not None:
-            self.add_service_space(net, space)
+            self.add_dhcp_namespace(net, space)
         if service is not None:
             self.services[service[0].id] = service[0]
             self.faults |= service[1]
@@ -113,7 +115,7 @@ class Draft:
             if is_guest(port, self.state.host):
                 self.add_guest(net, port)
 
-    def add_service_space(self, net: Network, space: Namespace) -> None:
+    def add_dhcp_namespace(self, net: Network, space: Namespace) -> None:
         """Plan the namespace for a network's DHCP and metadata."""
         port = network.dhcp_port(net)
         assert port is not None
@@ -145,7 +147,7 @@ class Draft:
         valid_router = msgspec.structs.replace(
             desired,
             forwardings=self.valid_parts(desired.forwardings, translation.forwarding_rule),
-            floating=self.valid_parts(desired.floating, translation.pair),
+            floating=self.valid_parts(desired.floating, translation.address_pair),
             routes=self.valid_parts(desired.routes, router.check, desired.id),
         )
         space = router.namespace(valid_router, self.networks, self.host_config)
@@ -173,10 +175,13 @@ class Draft:
         )
         if valid_router.up:
             attached = [
-                port_ref for port_ref in router.all_ports(valid_router) if port_ref.network_id in self.networks
+                port_ref
+                for port_ref in router.all_ports(valid_router)
+                if port_ref.network_id in self.networks
             ]
             self.ports |= {
-                port_ref.port_id: (space.name, names.namespace_veth(port_ref.port_id)) for port_ref in attached
+                port_ref.port_id: (space.name, names.namespace_veth(port_ref.port_id))
+                for port_ref in attached
             }
 
     def numbers(self) -> dict[str, int]:
@@ -262,13 +267,15 @@ def plan(
 
     `before` holds the networks and routers of the previous plan (`Plan.resources`).
     """
-    builder = Draft(state, host_config)
+    builder = PlanBuilder(state, host_config)
     for net in sorted(state.networks, key=lambda network: network.id):
         previous = before.get(net.id)
         builder.add(builder.add_network, net, previous if isinstance(previous, Network) else None)
     for desired_router in sorted(state.routers, key=lambda candidate: candidate.id):
         previous = before.get(desired_router.id)
-        builder.add(builder.add_router, desired_router, previous if isinstance(previous, Router) else None)
+        builder.add(
+            builder.add_router, desired_router, previous if isinstance(previous, Router) else None
+        )
     host = Namespace(
         builder.host,
         links=builder.links,

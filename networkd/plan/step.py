@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from networkd.plan.change import change
+from networkd.plan.change import diff_table
 from networkd.plan.plan import Link, Path, Table
 
 
@@ -147,7 +147,7 @@ def transaction(step: Rules) -> str:
         lines.append(f"delete table {family} {name}")
     for table in step.tables:
         before = loaded.get((table.family, table.name))
-        text = None if before is None else change(before, table)
+        text = None if before is None else diff_table(before, table)
         if before is not None and text is not None:
             lines.append(text)
             continue

@@ -42,7 +42,7 @@ def mtus(
         size = host_config.tunnel_mtu or (device.mtu if device else 0)
         if size:
             limits[TUNNELS] = size - OVERHEAD[values.version(host_config.tunnel_address)]
-    agent_prefix = f"rs{names.mark(host_config.host_space)}"
+    agent_prefix = f"rs{names.cloud_suffix(host_config.host_space)}"
     for physical, bridge in host_config.bridges.items():
         # Ignore the bridge's own MTU, which follows that of the agent's veth.
         carriers = [

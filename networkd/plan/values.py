@@ -23,7 +23,7 @@ LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?")
 DEVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 
 
-def _matched(pattern: re.Pattern[str], value: str, description: str) -> str:
+def _require_match(pattern: re.Pattern[str], value: str, description: str) -> str:
     if not pattern.fullmatch(value):
         raise ValueError(f"{value[:80]!r} is no {description}")
     return value
@@ -31,22 +31,22 @@ def _matched(pattern: re.Pattern[str], value: str, description: str) -> str:
 
 def identifier(value: str) -> str:
     """Validate an API resource ID."""
-    return _matched(UUID, value, "id")
+    return _require_match(UUID, value, "id")
 
 
 def mac(value: str) -> str:
     """Validate a MAC address and return it in lower case."""
-    return _matched(MAC, value.lower(), "MAC address")
+    return _require_match(MAC, value.lower(), "MAC address")
 
 
 def label(value: str) -> str:
     """Validate one label of a host name (RFC 1123)."""
-    return _matched(LABEL, value, "host name")
+    return _require_match(LABEL, value, "host name")
 
 
 def device(value: str) -> str:
     """Validate an interface name."""
-    return _matched(DEVICE, value, "interface")
+    return _require_match(DEVICE, value, "interface")
 
 
 def address(value: str) -> str:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from objectd import wire
-from objectd.damage import Damage
+from objectd.damage import DamageTracker
 from objectd.index import partition_digest, rows
 from objectd.index.rows import BlobRow
 from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
-from objectd.log.segment_scanner import Scanned
+from objectd.log.segment_scanner import ScannedRecord
 
 
-def apply_blob(device: IndexedLog, damage: Damage, scanned: Scanned) -> None:
+def apply_blob(device: IndexedLog, damage: DamageTracker, scanned: ScannedRecord) -> None:
     """Point the row of a piece at a BLOB record, replacing any earlier copy."""
     damage.clear_piece(scanned.key)
     partition = device.partition_of(scanned.key[: wire.BLOB_ID_BYTES])
@@ -42,7 +42,9 @@ def apply_blob(device: IndexedLog, damage: Damage, scanned: Scanned) -> None:
     device.account_segment(scanned.position, 1)
 
 
-def apply_drop(device: IndexedLog, damage: Damage, scanned: Scanned, target: bytes) -> None:
+def apply_drop(
+    device: IndexedLog, damage: DamageTracker, scanned: ScannedRecord, target: bytes
+) -> None:
     """Remove a blob or piece from the index if it precedes the record's limit."""
     limit = records.drop_limit(scanned.key) or scanned.position
     partition = device.partition_of(target[: wire.BLOB_ID_BYTES])

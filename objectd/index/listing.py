@@ -19,10 +19,10 @@ from objectd.index import rows
 from objectd.index.interface import BAD_ROW, Index
 from objectd.wire import NAME_BYTES_MAX, SUMMARY_BYTES_MAX, digest_of
 
-TOP = b"\xff" * 8  # Sorts above every UTF-8 name and every truncated key that can follow.
+MAX_KEY = b"\xff" * 8  # Sorts above every UTF-8 name and every truncated key that can follow.
 MORE, DONE = b"+", b"."
 # Combined with the device ID, this makes the page's digest differ from that of every other replica.
-DAMAGED = b"damaged here"
+DAMAGED_SALT = b"damaged here"
 PAGE_BYTES_MAX = 8 * MIB  # Total size of names and summaries.
 ROW_BYTES = 40  # Maximum overhead of a row beyond its name and summary.
 SKIPS_MAX = 5_000  # Tombstones skipped per step.
@@ -56,21 +56,21 @@ class Pager:
     def __init__(
         self, call: wire.ListCall, *, device: int = 0, bytes_max: int = PAGE_BYTES_MAX
     ) -> None:
-        self._damaged = DAMAGED + device.to_bytes(8, "big")
+        self._damaged = DAMAGED_SALT + device.to_bytes(8, "big")
         self._call = call
         self._bytes_max = bytes_max
         self._low, self._high = _bounds(call)
         self._page: list[bytes] = []
-        self._seen: list[bytes] = []
+        self._digest_parts: list[bytes] = []
         self._size = 0
 
     def step(self, index: Index, skips_max: int = SKIPS_MAX) -> bytes | None:
         """Return the encoded page, or None to pause after skipping `skips_max` tombstones."""
-        call, page, digest_parts = self._call, self._page, self._seen
+        call, page, digest_parts = self._call, self._page, self._digest_parts
         digest_only, limit, bytes_max = call.digest_only, call.limit, self._bytes_max
         size = self._size
         truncated = False
-        walk = _names if call.delimiter else _plain
+        walk = _scan_delimited if call.delimiter else _scan_flat
         for name, value, witness in walk(index, call, self._low, self._high, skips_max):
             if not value:
                 if not name and call.reverse:
@@ -103,14 +103,14 @@ class Pager:
             self._low = name + b"\0"
 
 
-def _plain(
+def _scan_flat(
     index: Index, call: wire.ListCall, low: bytes, high: bytes, skips_max: int
 ) -> Iterable[NameRow]:
     """Yield every matching name in order. An empty value signals a pause."""
     base = rows.REGISTER_TABLE + call.range_id
     flag_mask = call.visible_flags
     include_tombstones = call.dead
-    for name, value in _ordered(index, base, low, high, reverse=call.reverse):
+    for name, value in _scan_in_name_order(index, base, low, high, reverse=call.reverse):
         if include_tombstones or value[16] & flag_mask:
             yield name, value, b""
             continue
@@ -119,7 +119,7 @@ def _plain(
             yield name, b"", b""
 
 
-def _names(
+def _scan_delimited(
     index: Index, call: wire.ListCall, low: bytes, high: bytes, skips_max: int
 ) -> Iterator[NameRow]:
     """Yield names and common prefixes in order.
@@ -134,7 +134,7 @@ def _names(
     base = rows.REGISTER_TABLE + call.range_id
     while True:
         jumped = False
-        for name, value in _ordered(index, base, low, high, reverse=call.reverse):
+        for name, value in _scan_in_name_order(index, base, low, high, reverse=call.reverse):
             if not (call.dead or rows.peek_flags(value) & flag_mask):
                 skips_max -= 1
                 if not skips_max:
@@ -178,13 +178,13 @@ def _after_prefix(prefix: bytes) -> bytes:
     return stripped[:-1] + bytes((stripped[-1] + 1,))
 
 
-def _ordered(
+def _scan_in_name_order(
     index: Index, base: bytes, low: bytes, high: bytes, *, reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield (full name, value) for low <= name < high, in order of the full names."""
-    skip, cut_at = len(base), rows.NAME_CUT_BYTES
+    skip, cut_at = len(base), rows.NAME_TRUNCATE_BYTES
     start = base + low[:cut_at]
-    end = base + (high[:cut_at] + TOP * 3 if len(high) > cut_at else high or TOP)
+    end = base + (high[:cut_at] + MAX_KEY * 3 if len(high) > cut_at else high or MAX_KEY)
     uncut_bytes = skip + cut_at
     # In this case the scan's bounds are exact.
     exact = len(low) <= cut_at and len(high) <= cut_at

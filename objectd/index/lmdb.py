@@ -5,8 +5,8 @@ structure. Commits are not synced, because the log is authoritative. Killing the
 committed data, but a power loss or a vanished disk may tear the file.
 
 An index is therefore trusted only if it was closed cleanly (synced and marked), or if the kernel
-still caches its writes (`core.real.memory_id`) and none has failed. Any other index is deleted and
-rebuilt from the log. So is an index in these cases:
+still caches its writes (`core.real.page_cache_id`) and none has failed. Any other index is deleted
+and rebuilt from the log. So is an index in these cases:
 
 - It has another format.
 - Its file differs from how it was left, since it may have been copied during a write.
@@ -31,7 +31,7 @@ import lmdb
 import xxhash
 
 from core.errors import Corrupt
-from core.real import make_directory, memory_id, write_durably
+from core.real import make_directory, page_cache_id, write_durably
 from objectd.index.interface import BAD_ROW, FORMAT
 
 MAP_BYTES = 1 << 38  # Reserves address space only.
@@ -42,9 +42,14 @@ DATA = "data.mdb"
 LAST_STATE = "left"  # Records the state of the data file at its last commit or close.
 COMMIT_NS = 2 * 10**9  # Generous bound on the duration of a commit, which takes milliseconds.
 # This means that one page was mistaken for another.
-DISORDER = "the keys of the index are not in order"
-FIRST_GENERATION = (0, 9)  # Markers written with this LMDB version do not name it.
-DAMAGED = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.PageFullError, lmdb.CursorFullError)
+OUT_OF_ORDER_MESSAGE = "the keys of the index are not in order"
+ORIGINAL_LMDB_VERSION = (0, 9)  # Markers written with this LMDB version do not name it.
+CORRUPTION_ERRORS = (
+    lmdb.CorruptedError,
+    lmdb.PageNotFoundError,
+    lmdb.PageFullError,
+    lmdb.CursorFullError,
+)
 LmdbError = lmdb.Error  # Raised for a file or file system that LMDB cannot use.
 
 
@@ -55,15 +60,15 @@ class LmdbIndex:
         self._path = path
         self._distrusted = False
         marker = path / CLEAN
-        starts = _starts(path)
-        if path.exists() and (starts >= STARTS_MAX or not _trusted(path)):
+        starts = _read_start_count(path)
+        if path.exists() and (starts >= STARTS_MAX or not _is_trusted(path)):
             shutil.rmtree(path)
             starts = 0
         make_directory(path)
         with contextlib.suppress(OSError):  # On a full disk, the start is not counted.
             (path / STARTS).write_bytes(b"%d" % (starts + 1))
         try:
-            write_durably(marker, _mark(memory_id(path)))
+            write_durably(marker, _marker_contents(page_cache_id(path)))
         except OSError:
             marker.unlink(missing_ok=True)
         self._env: Any = lmdb.open(
@@ -108,14 +113,14 @@ class LmdbIndex:
         try:
             self._txn.put(key, value)
         except lmdb.Error as error:
-            raise _failure(error) from None
+            raise _convert_error(error) from None
 
     def delete(self, key: bytes) -> None:
         """Delete a key. Raises Corrupt if the file is damaged, and OSError for other failures."""
         try:
             self._txn.delete(key)
         except lmdb.Error as error:
-            raise _failure(error) from None
+            raise _convert_error(error) from None
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False
@@ -136,7 +141,7 @@ class LmdbIndex:
                     if key >= end:
                         return
                     if key <= last:
-                        raise Corrupt(BAD_ROW, DISORDER)
+                        raise Corrupt(BAD_ROW, OUT_OF_ORDER_MESSAGE)
                     last = key
                     yield key, value
                 return
@@ -150,7 +155,7 @@ class LmdbIndex:
                 if key < start:
                     return
                 if key >= last:
-                    raise Corrupt(BAD_ROW, DISORDER)
+                    raise Corrupt(BAD_ROW, OUT_OF_ORDER_MESSAGE)
                 last = key
                 yield key, value
 
@@ -189,16 +194,16 @@ class LmdbIndex:
         self._env.close()
 
 
-def _failure(error: lmdb.Error) -> Corrupt | OSError:
+def _convert_error(error: lmdb.Error) -> Corrupt | OSError:
     """Convert an LMDB write error to Corrupt for damaged pages, or else to OSError."""
-    if isinstance(error, DAMAGED):
+    if isinstance(error, CORRUPTION_ERRORS):
         return Corrupt(BAD_ROW, f"the index is damaged: {error}")
     return OSError(errno.EIO, str(error))
 
 
 def copy_trusted(path: Path, destination: Path) -> bool:
     """Copy an index that no process has open. Return False if it is not trustworthy."""
-    if not _trusted(path):
+    if not _is_trusted(path):
         return False
     make_directory(destination)
     env = lmdb.open(str(path), readonly=True, lock=False, max_dbs=0)
@@ -210,21 +215,21 @@ def copy_trusted(path: Path, destination: Path) -> bool:
     return True
 
 
-def _starts(path: Path) -> int:
+def _read_start_count(path: Path) -> int:
     with contextlib.suppress(OSError, ValueError):
         return int((path / STARTS).read_bytes())
     return 0
 
 
-def _trusted(path: Path) -> bool:
+def _is_trusted(path: Path) -> bool:
     """Return True if the index was closed cleanly, or is fully cached with no failed write."""
     try:
         written = (path / CLEAN).read_bytes()
-        if written == _mark(CLEAN.encode()):
+        if written == _marker_contents(CLEAN.encode()):
             state_path = path / LAST_STATE  # Earlier releases did not write this file.
-            return not state_path.exists() or state_path.read_bytes() == _last_commit(path)
-        memory = memory_id(path)
-        if not memory or written != _mark(memory):
+            return not state_path.exists() or state_path.read_bytes() == _last_commit_digest(path)
+        memory = page_cache_id(path)
+        if not memory or written != _marker_contents(memory):
             return False
         if not _is_untouched(path):
             return False
@@ -236,8 +241,8 @@ def _trusted(path: Path) -> bool:
 
 
 def _mark_clean(path: Path) -> None:
-    write_durably(path / LAST_STATE, _last_commit(path))
-    write_durably(path / CLEAN, _mark(CLEAN.encode()))
+    write_durably(path / LAST_STATE, _last_commit_digest(path))
+    write_durably(path / CLEAN, _marker_contents(CLEAN.encode()))
 
 
 def _is_untouched(path: Path) -> bool:
@@ -253,18 +258,18 @@ def _is_untouched(path: Path) -> bool:
     return status.st_ino == int(recorded[:16], 16) and status.st_ctime_ns <= int(recorded[16:], 16)
 
 
-def _last_commit(path: Path) -> bytes:
+def _last_commit_digest(path: Path) -> bytes:
     """Return a digest of the file's size and of LMDB's two pages that name the last commit."""
     with (path / DATA).open("rb") as data:
         size = os.fstat(data.fileno()).st_size
         return xxhash.xxh3_128_hexdigest(data.read(2 * mmap.PAGESIZE), size).encode()
 
 
-def _mark(text: bytes) -> bytes:
+def _marker_contents(text: bytes) -> bytes:
     """Return marker contents that include the format and the LMDB version.
 
     An index with a different format or version is therefore rebuilt.
     """
     version = lmdb.version()[:2]
-    suffix = b"" if version == FIRST_GENERATION else b" %d.%d" % version
+    suffix = b"" if version == ORIGINAL_LMDB_VERSION else b" %d.%d" % version
     return b"%s %d%s" % (text, FORMAT, suffix)

@@ -12,7 +12,7 @@ from objectd.index import rows
 from objectd.index.interface import Index
 from objectd.index.rows import BlobRow, PartitionDigest, StatsRow
 
-_NOTHING = PartitionDigest()
+_EMPTY_TALLY = PartitionDigest()
 
 
 def count_piece(
@@ -22,9 +22,9 @@ def count_piece(
     if row.bad:
         return
     key = rows.piece_tally_key(row.policy, partition, blob_fragment[-1])
-    tally = _tally(index, key)
-    digest = rows.fold(tally.digest, rows.piece_digest(blob_fragment[:-1]))
-    _store(
+    tally = _load_tally(index, key)
+    digest = rows.xor_digests(tally.digest, rows.piece_digest(blob_fragment[:-1]))
+    _store_tally(
         index,
         key,
         PartitionDigest(tally.members + sign, tally.size + sign * row.body_bytes, digest),
@@ -38,24 +38,24 @@ def count_range(
     if old == new:
         return
     key = rows.range_tally_key(partition)
-    tally = _tally(index, key)
-    digest = rows.fold(
+    tally = _load_tally(index, key)
+    digest = rows.xor_digests(
         tally.digest, rows.range_digest(range_id, old), rows.range_digest(range_id, new)
     )
     members = tally.members + (not new.empty) - (not old.empty)
-    _store(
+    _store_tally(
         index,
         key,
         PartitionDigest(members, tally.size + new.stored_count - old.stored_count, digest),
     )
 
 
-def _tally(index: Index, key: bytes) -> PartitionDigest:
+def _load_tally(index: Index, key: bytes) -> PartitionDigest:
     value = index.get(key)
-    return _NOTHING if value is None else rows.unpack_tally(value)
+    return _EMPTY_TALLY if value is None else rows.unpack_tally(value)
 
 
-def _store(index: Index, key: bytes, tally: PartitionDigest) -> None:
+def _store_tally(index: Index, key: bytes, tally: PartitionDigest) -> None:
     if tally.members:
         index.put(key, rows.pack_tally(tally))
     else:

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from objectd import wire
-from objectd.damage import Damage
+from objectd.damage import DamageTracker
 from objectd.generation import Generation
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
-from objectd.log.segment_scanner import Scanned
+from objectd.log.segment_scanner import ScannedRecord
 
 
 def apply_register(
-    device: IndexedLog, generation: Generation, damage: Damage, scanned: Scanned, body: bytes
+    device: IndexedLog,
+    generation: Generation,
+    damage: DamageTracker,
+    scanned: ScannedRecord,
+    body: bytes,
 ) -> None:
     """Update a register's row from a record. The highest ballot wins in any order."""
     head = records.decode_register_head(scanned.head)
@@ -30,7 +34,7 @@ def apply_register(
             return  # A damaged copy never replaces an intact one.
         device.account_segment(old.position, -1)
         if old.ballot < head.ballot:
-            generation.replacing(old)
+            generation.save_replaced(old)
         if old.expires_s:
             device.index.delete(rows.expiry_key(old.expires_s, range_id, name))
     else:
@@ -48,7 +52,7 @@ def apply_register(
         0 if damaged else head.summary_bytes,
         0 if damaged else head.meta_bytes,
         scanned.header.body_bytes - (0 if damaged else end),
-        name if len(name) > rows.NAME_CUT_BYTES else b"",
+        name if len(name) > rows.NAME_TRUNCATE_BYTES else b"",
         body[: head.summary_bytes],
         body[head.summary_bytes : end] if keep_meta else b"",
     )
@@ -60,4 +64,4 @@ def apply_register(
     if damaged:
         damage.queue_register_repair(range_id, name)
     else:
-        damage.register_replaced(key)
+        damage.clear_register(key)

@@ -41,14 +41,14 @@ META_TABLE = b"M"
 FIRST_KEY, LAST_KEY = b"A", b"Z"  # All table prefixes lie between these.
 
 # Keeps E keys (1 + 8 + 16 + truncated name + 1 + 16) below LMDB's limit of 511.
-NAME_CUT_BYTES = 440
+NAME_TRUNCATE_BYTES = 440
 PARTITIONED_BYTES = 5  # Length of the table and partition prefix, in keys that have one.
 # Never occurs in UTF-8, so a truncated key sorts after every name that it starts with.
-CUT_MARK = b"\xff"
+TRUNCATION_MARK = b"\xff"
 META_IN_ROW_BYTES_MAX = 2048
 # A range's total size wraps around here, because large objects can reference the same bytes
 # repeatedly.
-SIZES = 1 << 64
+SIZE_MODULUS = 1 << 64
 ROW_SUM_BYTES = 8  # Every non-empty value ends with an xxh3-64 checksum.
 _DAMAGED = b"damaged here"
 DAMAGED = 0x80  # Local flag: the record's body is lost, and only its ballot is known.
@@ -141,9 +141,9 @@ class PartitionDigest(NamedTuple):
 
 def name_key(name: bytes) -> bytes:
     """Return a name as it appears in keys, truncated and hashed if it is too long."""
-    if len(name) <= NAME_CUT_BYTES:
+    if len(name) <= NAME_TRUNCATE_BYTES:
         return name
-    return name[:NAME_CUT_BYTES] + CUT_MARK + xxhash.xxh3_128_digest(name)
+    return name[:NAME_TRUNCATE_BYTES] + TRUNCATION_MARK + xxhash.xxh3_128_digest(name)
 
 
 def register_key(range_id: bytes, name: bytes) -> bytes:
@@ -277,19 +277,19 @@ def peek_flags(value: bytes) -> int:
     return value[16]
 
 
-_NAME_AT = struct.calcsize(">16sBQQ16sIQI")
+_NAME_LENGTH_OFFSET = struct.calcsize(">16sBQQ16sIQI")
 _LENGTHS = struct.Struct(">HH")
 
 
 def peek_name(value: bytes) -> bytes:
     """Return the full name from a packed row with a truncated key, otherwise b""."""
-    (name_bytes, _) = _LENGTHS.unpack_from(value, _NAME_AT)
+    (name_bytes, _) = _LENGTHS.unpack_from(value, _NAME_LENGTH_OFFSET)
     return value[_REGISTER.size : _REGISTER.size + name_bytes]
 
 
 def peek_summary(value: bytes) -> bytes:
     """Return the summary of a packed register row."""
-    name_bytes, summary_bytes = _LENGTHS.unpack_from(value, _NAME_AT)
+    name_bytes, summary_bytes = _LENGTHS.unpack_from(value, _NAME_LENGTH_OFFSET)
     start = _REGISTER.size + name_bytes
     return value[start : start + summary_bytes]
 
@@ -348,7 +348,7 @@ def unpack_number(value: bytes) -> int:
     return int.from_bytes(without_sum(value), "big")
 
 
-def fold(digest: bytes, *others: bytes) -> bytes:
+def xor_digests(digest: bytes, *others: bytes) -> bytes:
     """XOR 16-byte digests. Order does not matter, and adding a digest twice removes it."""
     total = int.from_bytes(digest, "big")
     for other in others:

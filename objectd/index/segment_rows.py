@@ -15,9 +15,9 @@ from objectd.device import Device
 from objectd.index import rows
 from objectd.log import record as records
 from objectd.log.record import HEADER_BYTES, LogPosition
-from objectd.log.segment_scanner import Scanned
+from objectd.log.segment_scanner import ScannedRecord
 
-INDEX_ROWS = 2000  # Index rows scanned per event loop iteration.
+INDEX_BATCH_ROWS = 2000  # Index rows scanned per event loop iteration.
 
 
 class IndexedRecord(NamedTuple):
@@ -28,15 +28,15 @@ class IndexedRecord(NamedTuple):
     key: bytes
 
 
-class Read(NamedTuple):
+class VerifiedRecord(NamedTuple):
     """A record that was read back complete and verified."""
 
-    scanned: Scanned
+    scanned: ScannedRecord
     raw: bytes
     body: bytes
 
 
-async def rows_of(device: Device, segment: int) -> AsyncGenerator[IndexedRecord, None]:
+async def scan_indexed_records(device: Device, segment: int) -> AsyncGenerator[IndexedRecord, None]:
     """Yield the records of a segment that the index points to.
 
     This scans the whole index in batches.
@@ -44,12 +44,12 @@ async def rows_of(device: Device, segment: int) -> AsyncGenerator[IndexedRecord,
     for table in (rows.BLOB_TABLE, rows.REGISTER_TABLE):
         start, end = table, rows.after_table(table)
         while True:
-            batch = list(itertools.islice(device.index.scan(start, end), INDEX_ROWS))
+            batch = list(itertools.islice(device.index.scan(start, end), INDEX_BATCH_ROWS))
             for key, value in batch:
                 record = _indexed_record(key, value)
                 if record.position.segment == segment:
                     yield record
-            if len(batch) < INDEX_ROWS:
+            if len(batch) < INDEX_BATCH_ROWS:
                 break
             start = batch[-1][0] + b"\0"
             await asyncio.sleep(0)
@@ -65,7 +65,7 @@ def _indexed_record(key: bytes, value: bytes) -> IndexedRecord:
     return IndexedRecord(row.position, records.REGISTER, range_id + (row.name or name))
 
 
-async def read_indexed_record(device: Device, indexed: IndexedRecord) -> Read | None:
+async def read_indexed_record(device: Device, indexed: IndexedRecord) -> VerifiedRecord | None:
     """Read and verify an indexed record.
 
     Returns:
@@ -87,13 +87,15 @@ async def read_indexed_record(device: Device, indexed: IndexedRecord) -> Read | 
     except (Corrupt, msgspec.MsgspecError):
         return None
     except OSError as error:
-        if not device.damage.read_failed(error):
+        if not device.damage.record_read_error(error):
             raise
         return None
-    return Read(Scanned(position, header, key, head), raw, body)
+    return VerifiedRecord(ScannedRecord(position, header, key, head), raw, body)
 
 
-def mark(device: Device, indexed: IndexedRecord) -> None:
+def mark_damaged(device: Device, indexed: IndexedRecord) -> None:
     """Mark an indexed record that is missing from the log as damaged."""
     header = records.RecordHeader(indexed.kind, len(indexed.key), 0, 0, 0, b"")
-    device.damage.record(Scanned(indexed.position, header, indexed.key, b"", intact=False))
+    device.damage.report_record(
+        ScannedRecord(indexed.position, header, indexed.key, b"", intact=False)
+    )

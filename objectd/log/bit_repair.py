@@ -16,8 +16,8 @@ from core.errors import Corrupt
 from objectd.log import record as records
 from objectd.log.record import HEADER_BYTES, RecordHeader
 
-TRIED_BYTES_MAX = 20 * 1024  # Limit for key plus head. A longer search would take seconds.
-TRIED_BODY_BYTES_MAX = 8 * 1024
+SEARCH_BYTES_MAX = 20 * 1024  # Limit for key plus head. A longer search would take seconds.
+SEARCH_BODY_BYTES_MAX = 8 * 1024
 
 
 def repair_prefix(data: bytes, total: int | None = None) -> tuple[RecordHeader, bytes] | None:
@@ -33,7 +33,11 @@ def repair_prefix(data: bytes, total: int | None = None) -> tuple[RecordHeader, 
     if len(data) < HEADER_BYTES:
         return None
     stored_header = data[:HEADER_BYTES]
-    for raw_header in (stored_header, *flipped(stored_header), *records.of_every_kind(stored_header)):
+    for raw_header in (
+        stored_header,
+        *single_bit_flips(stored_header),
+        *records.headers_for_all_kinds(stored_header),
+    ):
         try:
             header = records.decode_header(raw_header)
         except Corrupt:
@@ -49,10 +53,10 @@ def repair_prefix(data: bytes, total: int | None = None) -> tuple[RecordHeader, 
     except Corrupt:
         return None
     end = HEADER_BYTES + header.key_bytes + header.head_bytes
-    if end > min(len(data), TRIED_BYTES_MAX):
+    if end > min(len(data), SEARCH_BYTES_MAX):
         return None
     raw_header = data[:HEADER_BYTES]
-    for key_and_head in flipped(data[HEADER_BYTES:end]):
+    for key_and_head in single_bit_flips(data[HEADER_BYTES:end]):
         if records.checksum_of(raw_header, key_and_head) == header.checksum:
             return header, raw_header + key_and_head
     return None
@@ -63,7 +67,7 @@ def is_flipped_body(header: RecordHeader, head: bytes, body: bytes) -> bool:
     if len(body) != header.body_bytes:
         return False
     if header.kind == records.REGISTER:
-        return _is_flipped(body, records.decode_register_head(head).digest)
+        return _has_single_bit_error(body, records.decode_register_head(head).digest)
     sums = records.decode_blob_head(head).sums
     block_bytes = block_bytes_of(len(body), sums)
     blocks = [
@@ -71,16 +75,16 @@ def is_flipped_body(header: RecordHeader, head: bytes, body: bytes) -> bool:
         for at, start in enumerate(range(0, len(body), block_bytes))
     ]
     bad = [(block, sum_) for block, sum_ in blocks if xxhash.xxh3_128_digest(block) != sum_]
-    return len(bad) == 1 and _is_flipped(*bad[0])
+    return len(bad) == 1 and _has_single_bit_error(*bad[0])
 
 
-def _is_flipped(data: bytes, digest: bytes) -> bool:
-    if len(data) > TRIED_BODY_BYTES_MAX:
+def _has_single_bit_error(data: bytes, digest: bytes) -> bool:
+    if len(data) > SEARCH_BODY_BYTES_MAX:
         return False
-    return any(xxhash.xxh3_128_digest(candidate) == digest for candidate in flipped(data))
+    return any(xxhash.xxh3_128_digest(candidate) == digest for candidate in single_bit_flips(data))
 
 
-def flipped(data: bytes) -> Iterator[bytes]:
+def single_bit_flips(data: bytes) -> Iterator[bytes]:
     """Yield copies of `data` with each bit flipped in turn."""
     changed = bytearray(data)
     for at, old in enumerate(data):

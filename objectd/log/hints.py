@@ -21,7 +21,7 @@ from core.errors import Corrupt
 from objectd.index import rows
 from objectd.log import record as records
 from objectd.log.record import HEADER_BYTES, LogPosition
-from objectd.log.segment_scanner import Scanned
+from objectd.log.segment_scanner import ScannedRecord
 from objectd.log.writer import DIRECTORY, Log
 
 MAGIC = b"RSHT"
@@ -36,7 +36,7 @@ SIZE_RATIO_MIN = 8  # A hint saves nothing unless it is this many times shorter 
 BATCH_RECORDS = 256
 
 # A record, and the prefix of a register's body if the hint includes it.
-Hinted = tuple[Scanned, bytes | None]
+HintedRecord = tuple[ScannedRecord, bytes | None]
 
 
 def hint_path(number: int) -> str:
@@ -44,7 +44,7 @@ def hint_path(number: int) -> str:
     return f"{DIRECTORY}/{number:08d}.hint"
 
 
-def read_hint(data: bytes | None, number: int, segment_bytes: int) -> Iterator[Hinted] | None:
+def read_hint(data: bytes | None, number: int, segment_bytes: int) -> Iterator[HintedRecord] | None:
     """Return the records in a hint, or None if it is unusable for this segment."""
     if data is None or len(data) < _HEADER.size + SUM_BYTES:
         return None
@@ -56,7 +56,7 @@ def read_hint(data: bytes | None, number: int, segment_bytes: int) -> Iterator[H
     return _entries(data, number, count)
 
 
-def _entries(data: bytes, number: int, count: int) -> Iterator[Hinted]:
+def _entries(data: bytes, number: int, count: int) -> Iterator[HintedRecord]:
     at = _HEADER.size
     for _ in range(count):
         offset, prefix_bytes, body_prefix_bytes = _ENTRY.unpack_from(data, at)
@@ -66,7 +66,7 @@ def _entries(data: bytes, number: int, count: int) -> Iterator[Hinted]:
         header = records.decode_header(prefix)
         key_end = HEADER_BYTES + header.key_bytes
         position = LogPosition(number, offset, header.total)
-        scanned = Scanned(position, header, prefix[HEADER_BYTES:key_end], prefix[key_end:])
+        scanned = ScannedRecord(position, header, prefix[HEADER_BYTES:key_end], prefix[key_end:])
         if body_prefix_bytes == IN_LOG:
             yield scanned, None
             continue
@@ -109,14 +109,18 @@ class HintWriter:
             prefix = self._log.read_record(position._replace(length=prefix_bytes))
             body_prefix = self._body_prefix(scanned)
             body_prefix_bytes = IN_LOG if body_prefix is None else len(body_prefix)
-            entry = (_ENTRY.pack(position.offset, prefix_bytes, body_prefix_bytes), prefix, body_prefix or b"")
+            entry = (
+                _ENTRY.pack(position.offset, prefix_bytes, body_prefix_bytes),
+                prefix,
+                body_prefix or b"",
+            )
             self._parts.extend(entry)
             self._count += 1
             self.size += sum(map(len, entry))
             covered_bytes += position.length
         return covered_bytes
 
-    def _body_prefix(self, scanned: Scanned) -> bytes | None:
+    def _body_prefix(self, scanned: ScannedRecord) -> bytes | None:
         """Return the prefix of a register's body that the index stores.
 
         Return None if a rebuild must read the body from the log instead.

@@ -24,7 +24,7 @@ VERSION = 1
 # magic, kind, version, key bytes, head bytes, body bytes, wall clock (µs), reserved, checksum
 HEADER = struct.Struct("<4sBBHIIQ8s16s")
 HEADER_BYTES = HEADER.size
-_SUMMED = struct.Struct("<4sBBHIIQ8x")  # The part of the header that the checksum covers.
+_CHECKSUMMED = struct.Struct("<4sBBHIIQ8x")  # The part of the header that the checksum covers.
 LOG_KEY_BYTES = 16
 PIECE_BYTES = BLOB_ID_BYTES + 1  # key of a BLOB record
 
@@ -178,17 +178,17 @@ def pieces_of(kind: int, head: bytes) -> list[bytes]:
 
 def encode_prefix(kind: int, key: bytes, head: bytes, body_bytes: int, wall_us: int) -> bytes:
     """Encode a record's header, key and head, which precede the body in the log."""
-    start = _SUMMED.pack(MAGIC, kind, VERSION, len(key), len(head), body_bytes, wall_us)
+    start = _CHECKSUMMED.pack(MAGIC, kind, VERSION, len(key), len(head), body_bytes, wall_us)
     checksum = xxhash.xxh3_128_digest(start + key + head)
     return b"".join((start, checksum, key, head))
 
 
 def checksum_of(header: bytes | memoryview, rest: bytes) -> bytes:
     """Return a record's checksum from its header and its key plus head (`rest`)."""
-    return xxhash.xxh3_128_digest(bytes(header[: _SUMMED.size]) + rest)
+    return xxhash.xxh3_128_digest(bytes(header[: _CHECKSUMMED.size]) + rest)
 
 
-def of_every_kind(header: bytes) -> list[bytes]:
+def headers_for_all_kinds(header: bytes) -> list[bytes]:
     """Return one copy of `header` for each record kind, with the kind replaced."""
     at = len(MAGIC)
     return [header[:at] + bytes((kind,)) + header[at + 1 :] for kind in sorted(KINDS)]
@@ -199,7 +199,7 @@ def piece_bytes(kind: int) -> int:
     return BLOB_ID_BYTES + (kind == DROP_PIECES)
 
 
-def is_newer(data: bytes | memoryview) -> bool:
+def is_from_newer_release(data: bytes | memoryview) -> bool:
     """Return True if `data` starts with a valid record of unknown version or kind."""
     if len(data) < HEADER_BYTES:
         return False

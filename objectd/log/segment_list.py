@@ -73,5 +73,11 @@ def missing_regions(disk: Disk, sizes: Mapping[int, int]) -> list[LogPosition]:
     sealed_since = range(segment_list.active, max(sizes)) if segment_list.active else ()
     minimum_sizes = dict.fromkeys([*segment_list.segments, *sealed_since], 1)
     minimum_sizes.update(zip(segment_list.segments, segment_list.sizes, strict=False))
-    size_checks = ((number, sizes.get(number, 0), size) for number, size in sorted(minimum_sizes.items()))
-    return [LogPosition(number, actual, size - actual) for number, actual, size in size_checks if actual < size]
+    size_checks = (
+        (number, sizes.get(number, 0), size) for number, size in sorted(minimum_sizes.items())
+    )
+    return [
+        LogPosition(number, actual, size - actual)
+        for number, actual, size in size_checks
+        if actual < size
+    ]

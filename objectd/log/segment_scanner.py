@@ -39,7 +39,7 @@ PAGE_BYTES = 4096
 UNREADABLE_PAGES_MAX = 64  # Limit per walk. More than this is not just a few bad sectors.
 
 
-class Scanned(NamedTuple):
+class ScannedRecord(NamedTuple):
     """One record found by a scan.
 
     `intact` is False if the record does not verify as stored on disk. The header, key and head are
@@ -54,10 +54,10 @@ class Scanned(NamedTuple):
     flipped: bool = False
 
 
-Lost = Callable[[LogPosition], None]
+LostCallback = Callable[[LogPosition], None]
 
 
-class Readable:
+class TolerantReader:
     """A segment reader that returns zeros for unreadable pages.
 
     Reads raise OSError if too many pages are unreadable or the disk is gone.
@@ -83,11 +83,11 @@ class Readable:
         parts = []
         while offset < end:
             stop = min(end, offset - offset % PAGE_BYTES + PAGE_BYTES)
-            parts.append(self._page(offset, stop - offset))
+            parts.append(self._read_page(offset, stop - offset))
             offset = stop
         return b"".join(parts)
 
-    def _page(self, offset: int, length: int) -> bytes:
+    def _read_page(self, offset: int, length: int) -> bytes:
         start = offset - offset % PAGE_BYTES
         if start not in self.unreadable:
             try:
@@ -118,7 +118,7 @@ def read_sidecar(disk: Disk, path: str) -> bytes | None:
     return b""
 
 
-class Walk:
+class SegmentScanner:
     """A scan of one segment.
 
     The `lost` callback receives each unrecoverable region. Without the callback, such a region is
@@ -128,12 +128,12 @@ class Walk:
 
     def __init__(
         self,
-        file: Readable,
+        file: TolerantReader,
         segment: int,
         log_key: bytes,
         *,
         verify_bodies: bool = False,
-        lost: Lost | None = None,
+        lost: LostCallback | None = None,
         sealed: bool = False,
     ) -> None:
         self._file = file
@@ -142,9 +142,9 @@ class Walk:
         self._verify_bodies = verify_bodies
         self._lost = lost
         self._sealed = sealed
-        self._mark: Scanned | None = None
+        self._mark: ScannedRecord | None = None
 
-    def records(self, offset: int) -> Iterator[Scanned]:
+    def records(self, offset: int) -> Iterator[ScannedRecord]:
         """Yield records and group marks in log order.
 
         Raises:
@@ -167,7 +167,9 @@ class Walk:
                 if len(window) - relative < need:
                     window, window_start, relative = file.read_now(offset, need), offset, 0
                 key, head = records.check_prefix(window[relative : relative + need], header)
-                scanned = Scanned(LogPosition(self._segment, offset, header.total), header, key, head)
+                scanned = ScannedRecord(
+                    LogPosition(self._segment, offset, header.total), header, key, head
+                )
             except Corrupt as error:
                 repaired = self._repaired_record(offset)
                 if repaired is None:
@@ -186,7 +188,7 @@ class Walk:
             if header.kind != records.GROUP:
                 read_bytes = SCAN_BYTES if header.total < SCAN_BYTES // 4 else SCAN_SPARSE_BYTES
 
-    def _learn_key(self, mark: Scanned) -> None:
+    def _learn_key(self, mark: ScannedRecord) -> None:
         """Also accept the log key found in this segment's marks.
 
         The device may have lost its original key and now have another.
@@ -209,7 +211,7 @@ class Walk:
             start += length
         return 0 if start == offset and self._mark.head else None
 
-    def _repaired_record(self, offset: int) -> Scanned | None:
+    def _repaired_record(self, offset: int) -> ScannedRecord | None:
         """Return the record at `offset` if it can be repaired, otherwise None.
 
         Raises:
@@ -217,21 +219,21 @@ class Walk:
         """
         data = self._file.read_now(offset, PREFIX_BYTES_MAX)
         where = f"segment {self._segment}, byte {offset}"
-        if records.is_newer(data):
+        if records.is_from_newer_release(data):
             raise Corrupt("NewerRelease", f"{where}: this device was written by a newer release")
         length = self._length_from_mark(offset) or None
         repaired = repair_prefix(data, length)
         if repaired is None:
-            return self._list_of_blobs(offset, length)
+            return self._salvage_drop_record(offset, length)
         if offset + repaired[0].total > self._file.size:
             return None
         header, prefix = repaired
         log.error("%s: repaired a flipped bit in a record", where)
         end = HEADER_BYTES + header.key_bytes
         position = LogPosition(self._segment, offset, header.total)
-        return Scanned(position, header, prefix[HEADER_BYTES:end], prefix[end:], False, True)
+        return ScannedRecord(position, header, prefix[HEADER_BYTES:end], prefix[end:], False, True)
 
-    def _list_of_blobs(self, offset: int, length: int | None) -> Scanned | None:
+    def _salvage_drop_record(self, offset: int, length: int | None) -> ScannedRecord | None:
         """Salvage a DROP record with a damaged head.
 
         Corrupt entries match no blob, and the other entries still apply.
@@ -246,7 +248,9 @@ class Walk:
             return None
         log.error("segment %d, byte %d: a list of blobs is damaged", self._segment, offset)
         head = self._file.read_now(offset + HEADER_BYTES, header.head_bytes)
-        return Scanned(LogPosition(self._segment, offset, length), header, b"", head, False, True)
+        return ScannedRecord(
+            LogPosition(self._segment, offset, length), header, b"", head, False, True
+        )
 
     def _next_record_offset(self, offset: int, error: Corrupt) -> int:
         """Return the offset of the record that follows a lost one.
@@ -254,7 +258,7 @@ class Walk:
         Raises:
             Corrupt: No reliable record follows.
         """
-        following = self._after_mark(offset) or self._after_blob(offset)
+        following = self._skip_lost_mark(offset) or self._skip_damaged_blob(offset)
         if following is not None:
             return following
         length = self._length_from_mark(offset)
@@ -268,7 +272,7 @@ class Walk:
         self._lost(LogPosition(self._segment, offset, following - offset))
         return following
 
-    def _after_mark(self, offset: int) -> int | None:
+    def _skip_lost_mark(self, offset: int) -> int | None:
         """Return the offset after a lost mark, if no record was lost with it.
 
         A mark contains only lengths, so the first record found is the one that follows it.
@@ -286,7 +290,7 @@ class Walk:
         is_first = at == HEADER_BYTES or end == self._file.size or self._is_record(end)
         return offset + at if lengths_valid and is_first else None
 
-    def _after_blob(self, offset: int) -> int | None:
+    def _skip_damaged_blob(self, offset: int) -> int | None:
         """Return the offset after a damaged blob, if a record starts exactly there.
 
         Repair detects the missing blob separately.

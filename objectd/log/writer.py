@@ -31,10 +31,10 @@ from objectd.log.record import LogPosition
 from objectd.log.segment_scanner import (
     ONE_GROUP_BYTES_MAX,
     SCAN_BYTES,
-    Lost,
-    Readable,
-    Scanned,
-    Walk,
+    LostCallback,
+    ScannedRecord,
+    SegmentScanner,
+    TolerantReader,
 )
 
 log = logging.getLogger("ringstack.objectd")
@@ -46,7 +46,7 @@ GAP_BYTES = 32  # Length of a run of zeros that counts as a gap. A sector is lon
 Done = Callable[[LogPosition | OSError], None]
 
 
-class _Waiting(NamedTuple):
+class _PendingRecord(NamedTuple):
     buffers: tuple[Buffer, ...]
     length: int
     done: Done
@@ -58,7 +58,7 @@ def segment_path(number: int) -> str:
     return f"{DIRECTORY}/{number:08d}.seg"
 
 
-def _nothing(_: int) -> None:
+def _noop(_: int) -> None:
     """Do nothing (the default callback)."""
 
 
@@ -69,15 +69,15 @@ class Log:
         self._disk = disk
         self._log_key = log_key
         self._files: dict[int, File] = {}
-        self._waiting: deque[_Waiting] = deque()
+        self._pending: deque[_PendingRecord] = deque()
         self._task: asyncio.Task[None] | None = None
-        self._roll = False
+        self._roll_requested = False
         self._open_group = True  # The last group may have no mark after it.
         self.failed: OSError | None = None
         self.on_failure: Callable[[], None] = lambda: None
         self.on_acknowledged: Callable[[int], None] = (
             # Called after a group's last `durable` callback, with the number of callbacks.
-            _nothing
+            _noop
         )
         try:
             self._open_all()
@@ -116,11 +116,11 @@ class Log:
             return
         self._open_group |= bool(prefix)
         length = len(prefix) + sum(map(len, body))
-        pending = _Waiting((prefix, *body), length, done, durable)
+        pending = _PendingRecord((prefix, *body), length, done, durable)
         if self._task is not None:
-            self._waiting.append(pending)
+            self._pending.append(pending)
         elif not (alone and self._commit_now(pending)):
-            self._waiting.append(pending)
+            self._pending.append(pending)
             self._task = asyncio.get_running_loop().create_task(self._commit_groups())
 
     async def _commit_groups(self) -> None:
@@ -129,7 +129,7 @@ class Log:
         Records that arrive during a write form the next group.
         """
         try:
-            while self._waiting:
+            while self._pending:
                 # Yield once so that requests that have already arrived can join the group. A sync
                 # costs far more than a loop iteration, so this saves a sixth of the CPU per small
                 # PUT.
@@ -138,27 +138,27 @@ class Log:
         finally:
             self._task = None
 
-    def _take_group(self) -> list[_Waiting]:
-        group: list[_Waiting] = []
+    def _take_group(self) -> list[_PendingRecord]:
+        group: list[_PendingRecord] = []
         total = 0
-        while self._waiting and len(group) < limits.GROUP_RECORDS_MAX:
-            total += self._waiting[0].length
+        while self._pending and len(group) < limits.GROUP_RECORDS_MAX:
+            total += self._pending[0].length
             if group and total > limits.GROUP_BYTES_MAX:
                 break
-            group.append(self._waiting.popleft())
+            group.append(self._pending.popleft())
         return group
 
-    def _commit_now(self, pending: _Waiting) -> bool:
+    def _commit_now(self, pending: _PendingRecord) -> bool:
         """Write a one-record group synchronously if the disk is fast.
 
         Return False if nothing was done.
         """
         file = self._files[self.active]
         offset = file.size
-        if offset >= limits.SEGMENT_BYTES or self._roll:
+        if offset >= limits.SEGMENT_BYTES or self._roll_requested:
             return False
         try:
-            if not file.append_now((self._mark([pending], offset), *pending.buffers)):
+            if not file.append_now((self._encode_mark([pending], offset), *pending.buffers)):
                 return False
         except OSError as error:
             self._roll_back_group(file, offset, [pending], error)
@@ -166,25 +166,25 @@ class Log:
         self._notify_durable([pending], offset)
         return True
 
-    async def _commit(self, group: list[_Waiting]) -> None:
+    async def _commit(self, group: list[_PendingRecord]) -> None:
         file = self._files[self.active]
         offset = file.size
         try:
-            if offset >= limits.SEGMENT_BYTES or self._roll:
+            if offset >= limits.SEGMENT_BYTES or self._roll_requested:
                 await file.seal()  # A sealed segment ends with its last record.
                 file, offset = self._open(self.active + 1), 0
             parts = [part for pending in group for part in pending.buffers]
-            await file.append_synced([self._mark(group, offset), *parts])
+            await file.append_synced([self._encode_mark(group, offset), *parts])
         except OSError as error:
             self._roll_back_group(file, offset, group, error)
             return
         self._notify_durable(group, offset)
 
-    def _mark(self, group: list[_Waiting], offset: int) -> bytes:
+    def _encode_mark(self, group: list[_PendingRecord], offset: int) -> bytes:
         lengths = [pending.length for pending in group]
         return records.encode_mark(self._log_key, self.active, offset, lengths)
 
-    def _notify_durable(self, group: list[_Waiting], offset: int) -> None:
+    def _notify_durable(self, group: list[_PendingRecord], offset: int) -> None:
         """Run the callbacks of a group that is durable at `offset` in the active segment."""
         callbacks = [pending.durable for pending in group if pending.durable is not None]
         for callback in callbacks:
@@ -198,7 +198,7 @@ class Log:
             offset += pending.length
 
     def _roll_back_group(
-        self, file: File, offset: int, group: list[_Waiting], error: OSError
+        self, file: File, offset: int, group: list[_PendingRecord], error: OSError
     ) -> None:
         """Roll back a failed group and report the error.
 
@@ -221,8 +221,8 @@ class Log:
         """Mark the log as failed and reject all queued records."""
         self.failed = error
         self.on_failure()
-        while self._waiting:
-            self._waiting.popleft().done(error)
+        while self._pending:
+            self._pending.popleft().done(error)
 
     def check_directory(self) -> None:
         """Fail the log if its directory was removed, moved or replaced.
@@ -240,13 +240,13 @@ class Log:
 
         Call this before writing next to the log, because another device may now own the directory.
         """
-        if not self._files[self.active].named():
+        if not self._files[self.active].is_at_path():
             raise OSError(errno.ENODEV, "its directory was removed, moved or replaced")
 
     def _open(self, number: int) -> File:
         self._files[number] = self._disk.open_append(segment_path(number))
         self.active = number
-        self._roll = False
+        self._roll_requested = False
         return self._files[number]
 
     def close_group(self) -> None:
@@ -258,16 +258,16 @@ class Log:
         is_idle = self._task is None and self.failed is None
         if self._open_group and is_idle and self._files[self.active].size:
             self._open_group = False
-            self.append(b"", (), self._group_closed)
+            self.append(b"", (), self._on_group_closed)
 
-    def _group_closed(self, result: LogPosition | OSError) -> None:
+    def _on_group_closed(self, result: LogPosition | OSError) -> None:
         self._open_group |= isinstance(result, OSError)
 
     def roll(self) -> None:
         """Start a new segment with the next group, so that this one can be compacted."""
-        self._roll = self._files[self.active].size > 0
+        self._roll_requested = self._files[self.active].size > 0
 
-    async def idle(self) -> None:
+    async def wait_idle(self) -> None:
         """Wait until every queued record has been written or rejected."""
         while self._task is not None:
             await asyncio.shield(self._task)
@@ -385,8 +385,8 @@ class Log:
         if offset == file.size:
             return
         # Cached pages of a failed write may look as if they had been written.
-        file.settle(offset)
-        readable = Readable(file)
+        file.flush_and_evict(offset)
+        readable = TolerantReader(file)
         end = self._find_valid_end(readable, offset)
         if readable.unreadable or end is None:
             # Partly written pages would have to be read first, and the evidence of the damage must
@@ -398,7 +398,7 @@ class Log:
             log.info("truncating %d torn bytes from segment %d", file.size - end, self.active)
         file.truncate(end)
 
-    def _find_valid_end(self, file: Readable, offset: int) -> int | None:
+    def _find_valid_end(self, file: TolerantReader, offset: int) -> int | None:
         """Return the end of the active segment, or the offset of the tear in it.
 
         Return None if the last group is damaged instead of torn. The only evidence for that is data
@@ -409,7 +409,7 @@ class Log:
         """
         end = group_end = offset
         torn: list[int] = []  # Offsets of damage in the most recent group.
-        scanner = Walk(
+        scanner = SegmentScanner(
             file,
             self.active,
             self._log_key,
@@ -422,37 +422,47 @@ class Log:
                 if scanned.header.kind == records.GROUP:
                     torn.clear()
                     group_end = end + sum(records.decode_lengths(scanned.head))
-                elif not scanned.intact and not scanned.flipped and not _was_fully_written(file, scanned):
+                elif (
+                    not scanned.intact
+                    and not scanned.flipped
+                    and not _was_fully_written(file, scanned)
+                ):
                     torn.append(scanned.position.offset)
         except Corrupt as error:
             if error.code != "DamagedLog" or file.size - end > ONE_GROUP_BYTES_MAX:
                 raise
         end = min([end, *torn])
-        return None if end < group_end and _is_written(file, group_end) else end
+        return None if end < group_end and _has_data_after(file, group_end) else end
 
-    def scan(self, segment: int, offset: int = 0, lost: Lost | None = None) -> Iterator[Scanned]:
+    def scan(
+        self, segment: int, offset: int = 0, lost: LostCallback | None = None
+    ) -> Iterator[ScannedRecord]:
         """Yield the records of a segment in order.
 
         Raises:
             Corrupt: A region holds no complete record, and there is no `lost` callback to report it
                 to.
         """
-        file, sealed = Readable(self._file(segment)), segment != self.active
-        for scanned in Walk(file, segment, self._log_key, lost=lost, sealed=sealed).records(offset):
+        file, sealed = TolerantReader(self._file(segment)), segment != self.active
+        for scanned in SegmentScanner(
+            file, segment, self._log_key, lost=lost, sealed=sealed
+        ).records(offset):
             if scanned.header.kind != records.GROUP:
                 yield scanned
 
-    def walk_verified(self, segment: int, offset: int = 0) -> Iterator[Scanned]:
+    def walk_verified(self, segment: int, offset: int = 0) -> Iterator[ScannedRecord]:
         """Yield records and group marks in order, verifying bodies.
 
         Raise Corrupt as `scan` does.
         """
-        file = Readable(self._file(segment))
-        return Walk(file, segment, self._log_key, verify_bodies=True).records(offset)
+        file = TolerantReader(self._file(segment))
+        return SegmentScanner(file, segment, self._log_key, verify_bodies=True).records(offset)
 
     def read_record(self, position: LogPosition) -> bytes:
         """Read a whole record, blocking, with zeros in place of unreadable pages."""
-        return Readable(self._file(position.segment)).read_now(position.offset, position.length)
+        return TolerantReader(self._file(position.segment)).read_now(
+            position.offset, position.length
+        )
 
     def close(self) -> None:
         """Close every file."""
@@ -460,7 +470,7 @@ class Log:
             file.close()
 
 
-def _was_fully_written(file: Readable, scanned: Scanned) -> bool:
+def _was_fully_written(file: TolerantReader, scanned: ScannedRecord) -> bool:
     """Return True if a corrupt body was fully written and damaged later.
 
     That is the case if one bit is wrong or no part is missing.
@@ -476,7 +486,7 @@ def _has_gap(body: bytes) -> bool:
     return not (body[0] and body[-1]) or bytes(GAP_BYTES) in body
 
 
-def _is_written(file: Readable, offset: int) -> bool:
+def _has_data_after(file: TolerantReader, offset: int) -> bool:
     """Return True if the file has any nonzero byte at or after `offset`."""
     return any(
         file.read_now(start, SCAN_BYTES).strip(b"\0")

@@ -30,9 +30,9 @@ from objectd import wire
 from objectd.device import INDEX_FREE_BYTES_MIN, LOW_BYTES, Device
 from objectd.index import rows
 from objectd.index.interface import BAD_ROW
-from objectd.index.segment_rows import mark, read_indexed_record, rows_of
+from objectd.index.segment_rows import mark_damaged, read_indexed_record, scan_indexed_records
 from objectd.log import record as records
-from objectd.log.segment_scanner import Scanned
+from objectd.log.segment_scanner import ScannedRecord
 from objectd.maintenance import hint_files
 from objectd.maintenance.hole_punch import punch_dead_blobs
 
@@ -41,12 +41,12 @@ log = logging.getLogger("ringstack.objectd")
 LIVE_RATIO_MAX = 0.6  # A segment with a higher share of live bytes is not worth copying.
 DEAD_BYTES_MIN = 1 * MIB
 # Maximum share of live bytes at which the active segment is sealed early on a nearly full disk.
-CLOSE_RATIO_MAX = 7 / 8
+SEAL_RATIO_MAX = 7 / 8
 # On a nearly full disk, the active segment is always sealed at this size, because its live data
 # must fit in the remaining space.
-CLOSE_BYTES = 32 * MIB
-SMALL_BYTES = 4 * MIB
-SHARING = 4  # Number of devices that may copy into the same free space concurrently.
+SEAL_BYTES = 32 * MIB
+MIN_BUDGET_BYTES = 4 * MIB
+DEVICES_PER_DISK = 4  # Number of devices that may copy into the same free space concurrently.
 CHECK_S = 30.0
 LOW_CHECK_S = 5.0  # Check interval on a nearly full disk.
 RATE_BYTES_S = 64 * MIB
@@ -67,22 +67,22 @@ class Candidate(NamedTuple):
     live_bytes: int
 
 
-def choose(
+def choose_segment(
     candidates: Sequence[Candidate],
     *,
     ratio_max: float = LIVE_RATIO_MAX,
-    room_bytes: int | None = None,
+    budget_bytes: int | None = None,
 ) -> int | None:
     """Return the segment with the lowest share of live bytes.
 
-    Return None if no segment is worth compacting or fits in `room_bytes`.
+    Return None if no segment is worth compacting or fits in `budget_bytes`.
     """
     eligible = [
         candidate
         for candidate in candidates
         if candidate.total_bytes - candidate.live_bytes >= DEAD_BYTES_MIN
         and candidate.live_bytes <= candidate.total_bytes * ratio_max
-        and (room_bytes is None or candidate.live_bytes <= max(0, room_bytes))
+        and (budget_bytes is None or candidate.live_bytes <= max(0, budget_bytes))
     ]
     if not eligible:
         return None
@@ -95,34 +95,36 @@ def candidates(device: Device) -> list[Candidate]:
         candidate_of(device, number)
         for number in device.log.segments
         if number != device.log.active
-        and not _stuck(device, number)
+        and not _is_stuck(device, number)
         and number not in device.generation.pinned_segments
     ]
 
 
-def _stuck(device: Device, number: int) -> bool:
+def _is_stuck(device: Device, number: int) -> bool:
     """Return True if a segment has uncopyable records, none of them replaced yet."""
     return device.stuck_segments.get(number) == device.segment_live(number)
 
 
 def candidate_of(device: Device, number: int) -> Candidate:
     """Return the compaction candidate for a segment."""
-    carried, until_s = device.carried.get(number, (0, 0.0))
+    carried, until_s = device.carried_state.get(number, (0, 0.0))
     state_bytes = carried if _now_s() < until_s else 0
-    return Candidate(number, device.log.segment_bytes(number), device.segment_live(number) + state_bytes)
+    return Candidate(
+        number, device.log.segment_bytes(number), device.segment_live(number) + state_bytes
+    )
 
 
 async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> int | None:
     """Compact one segment and return its number, or None if there was no work."""
-    if device.log.failed is None and _is_low(device):
-        await _close_dead_segment(device)
+    if device.log.failed is None and _is_low_on_space(device):
+        await _seal_dead_segment(device)
         await _release_dead_blobs(device)
     if device.log.failed is not None:
         return None
-    segment = _broken(device)
+    segment = _next_broken_segment(device)
     if segment is None:
-        segment = choose(
-            candidates(device), ratio_max=ratio_max, room_bytes=_copy_budget_bytes(device)
+        segment = choose_segment(
+            candidates(device), ratio_max=ratio_max, budget_bytes=_copy_budget_bytes(device)
         )
     if segment is None:
         return None
@@ -133,7 +135,7 @@ async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> 
             await compact_segment(device, segment)
     except Corrupt as error:
         if error.code == BAD_ROW:
-            device.index_is_bad(error)
+            device.on_index_corrupt(error)
             return None
         if error.code == "DamagedLog":
             device.damage.broken_segments.add(segment)
@@ -151,11 +153,11 @@ def _copy_budget_bytes(device: Device) -> int:
     removed.
     """
     free_bytes = device.disk.free_bytes()
-    minimum = min(SMALL_BYTES, free_bytes + device.reserved_bytes) // SHARING
-    return max(minimum, (free_bytes - INDEX_FREE_BYTES_MIN) // SHARING)
+    minimum = min(MIN_BUDGET_BYTES, free_bytes + device.reserved_bytes) // DEVICES_PER_DISK
+    return max(minimum, (free_bytes - INDEX_FREE_BYTES_MIN) // DEVICES_PER_DISK)
 
 
-def _is_low(device: Device) -> bool:
+def _is_low_on_space(device: Device) -> bool:
     return device.disk.free_bytes() < LOW_BYTES
 
 
@@ -164,7 +166,7 @@ async def _release_dead_blobs(device: Device) -> None:
         await punch_dead_blobs(device)
     except Corrupt as error:
         if error.code == BAD_ROW:
-            device.index_is_bad(error)
+            device.on_index_corrupt(error)
         else:  # The scrub handles this damage.
             log.info("%s: failed to release dead blobs: %s", device.identity.name, error.message)
 
@@ -181,9 +183,9 @@ async def compact_segment(device: Device, segment: int) -> None:
     scan = device.log.scan(segment)
     copied = 0
     while batch := await device.env.offload(lambda: _next_batch(scan)):
-        live_records = [scanned for scanned in batch if needed(device, scanned)]
+        live_records = [scanned for scanned in batch if is_needed(device, scanned)]
         results = await asyncio.gather(
-            *(_copy(device, scanned) for scanned in live_records), return_exceptions=True
+            *(_copy_record(device, scanned) for scanned in live_records), return_exceptions=True
         )
         for result in results:
             if isinstance(result, BaseException):
@@ -191,11 +193,11 @@ async def compact_segment(device: Device, segment: int) -> None:
         size = sum(scanned.position.length for scanned in live_records)
         copied += size
         await asyncio.sleep(size / RATE_BYTES_S)
-    await _remove(device, segment)
+    await _remove_segment(device, segment)
     log.info("segment %d compacted, %d live bytes copied", segment, copied)
 
 
-def _broken(device: Device) -> int | None:
+def _next_broken_segment(device: Device) -> int | None:
     """Return a segment with broken record boundaries that is due for salvage."""
     if device.generation.pinned_segments:
         return None  # A sweep needs the old records to stay in place.
@@ -226,13 +228,13 @@ async def salvage_segment(device: Device, segment: int) -> None:
             rewritten.
         OSError: A disk operation failed.
     """
-    async with contextlib.aclosing(rows_of(device, segment)) as indexed_records:
+    async with contextlib.aclosing(scan_indexed_records(device, segment)) as indexed_records:
         async for indexed in indexed_records:
             read = await read_indexed_record(device, indexed)
             if read is None:
-                mark(device, indexed)
-            elif needed(device, read.scanned):
-                await _written(partial(device.rewrite, read.scanned, read.raw, read.body))
+                mark_damaged(device, indexed)
+            elif is_needed(device, read.scanned):
+                await _await_write(partial(device.rewrite, read.scanned, read.raw, read.body))
                 await asyncio.sleep(indexed.position.length / RATE_BYTES_S)
     await _write_state(device)
     for older in device.log.segments:
@@ -242,7 +244,7 @@ async def salvage_segment(device: Device, segment: int) -> None:
             await compact_segment(device, older)
     if device.log.segments[0] < segment:
         raise Corrupt("OlderBroken", "an older segment is broken, too")
-    await _remove(device, segment)
+    await _remove_segment(device, segment)
     device.damage.broken_segments.discard(segment)
     log.warning("%s: segment %d was broken and has been replaced", device.identity.name, segment)
 
@@ -252,24 +254,24 @@ async def _write_state(device: Device) -> None:
 
     Their records may be among those lost.
     """
-    await _written(lambda done: device.write_ceiling(device.stored_ceiling_us, done))
+    await _await_write(lambda done: device.write_ceiling(device.stored_ceiling_us, done))
     if device.generation.number:
-        await _written(partial(device.generation.raise_to, device.generation.number))
-    for stamp, blobs in _stamps(device).items():
+        await _await_write(partial(device.generation.raise_to, device.generation.number))
+    for stamp, blobs in _blobs_by_stamp(device).items():
         for start in range(0, len(blobs), TOUCH_BATCH):
             ids = b"".join(blobs[start : start + TOUCH_BATCH])
             key = stamp.to_bytes(4, "big")
-            await _written(partial(device.write, records.TOUCH, key, ids, ()))
+            await _await_write(partial(device.write, records.TOUCH, key, ids, ()))
     for range_id in device.ranges():
         stats = device.stats(range_id)
         if stats.stage:
             stage = stats.stage.to_bytes(STAGE_BYTES, "big")
-            await _written(partial(device.write, records.FENCE, range_id, stage, ()))
+            await _await_write(partial(device.write, records.FENCE, range_id, stage, ()))
         if stats.floor != ZERO:
-            await _written(partial(device.reclaim.write_floor, range_id, stats.floor))
+            await _await_write(partial(device.reclaim.write_floor, range_id, stats.floor))
 
 
-def _stamps(device: Device) -> dict[int, list[bytes]]:
+def _blobs_by_stamp(device: Device) -> dict[int, list[bytes]]:
     """Return blob IDs grouped by stamp, for the stamps that still matter."""
     blobs_by_stamp: dict[int, list[bytes]] = {}
     for key, value in device.index.scan(rows.BLOB_TABLE, rows.after_table(rows.BLOB_TABLE)):
@@ -279,7 +281,7 @@ def _stamps(device: Device) -> dict[int, list[bytes]]:
     return blobs_by_stamp
 
 
-async def _written(write: Callable[[Callable[[OSError | None], None]], None]) -> None:
+async def _await_write(write: Callable[[Callable[[OSError | None], None]], None]) -> None:
     """Wait until a write is durable, and raise OSError if it fails."""
     done: asyncio.Future[OSError | None] = asyncio.get_running_loop().create_future()
     write(done.set_result)
@@ -288,10 +290,10 @@ async def _written(write: Callable[[Callable[[OSError | None], None]], None]) ->
         raise error
 
 
-async def _remove(device: Device, segment: int) -> None:
+async def _remove_segment(device: Device, segment: int) -> None:
     # Another disk may now be mounted here, with segments of the same names.
     device.log.require_directory()
-    await device.env.offload(partial(device.list_segments, without=segment))
+    await device.env.offload(partial(device.write_segment_list, without=segment))
     if device.segment_live(segment) > 0:
         raise Corrupt(
             "StillAlive", f"{device.segment_live(segment)} bytes of the segment are still in use"
@@ -302,8 +304,8 @@ async def _remove(device: Device, segment: int) -> None:
     device.commit_index()
 
 
-def _next_batch(scan: Iterator[Scanned]) -> list[Scanned]:
-    batch: list[Scanned] = []
+def _next_batch(scan: Iterator[ScannedRecord]) -> list[ScannedRecord]:
+    batch: list[ScannedRecord] = []
     size = 0
     for scanned in itertools.islice(scan, BATCH_RECORDS):
         batch.append(scanned)
@@ -313,17 +315,20 @@ def _next_batch(scan: Iterator[Scanned]) -> list[Scanned]:
     return batch
 
 
-async def _close_dead_segment(device: Device) -> None:
+async def _seal_dead_segment(device: Device) -> None:
     """Start a new segment if the active one is dead enough or too large."""
     active = candidate_of(device, device.log.active)
-    if active.total_bytes < CLOSE_BYTES and choose([active], ratio_max=CLOSE_RATIO_MAX) is None:
+    if (
+        active.total_bytes < SEAL_BYTES
+        and choose_segment([active], ratio_max=SEAL_RATIO_MAX) is None
+    ):
         return
     device.log.roll()
     with contextlib.suppress(OSError):
-        await _written(lambda done: device.write_ceiling(device.stored_ceiling_us, done))
+        await _await_write(lambda done: device.write_ceiling(device.stored_ceiling_us, done))
 
 
-def needed(device: Device, scanned: Scanned) -> bool:
+def is_needed(device: Device, scanned: ScannedRecord) -> bool:
     """Return True if a record is indexed or holds state that must be preserved."""
     kind = scanned.header.kind
     if kind in {records.REGISTER, records.BLOB}:
@@ -350,7 +355,7 @@ def needed(device: Device, scanned: Scanned) -> bool:
     return False
 
 
-async def _copy(device: Device, scanned: Scanned) -> None:
+async def _copy_record(device: Device, scanned: ScannedRecord) -> None:
     """Append a record again and wait until it is durable and indexed.
 
     Raises:
@@ -361,12 +366,12 @@ async def _copy(device: Device, scanned: Scanned) -> None:
     try:
         raw = await device.log.read(position.segment, position.offset, position.length)
     except OSError as unread:
-        if not device.damage.read_failed(unread):
+        if not device.damage.record_read_error(unread):
             raise
         raw = b""
     body = raw[position.length - scanned.header.body_bytes :]
     if not raw or not records.body_matches(scanned.header, scanned.head, body):
-        device.damage.record(scanned)
+        device.damage.report_record(scanned)
         raise Corrupt("BadRecord", f"the record at byte {position.offset} failed verification")
     if not scanned.intact:  # A bit in its header, key or head was flipped.
         header = scanned.header
@@ -374,12 +379,12 @@ async def _copy(device: Device, scanned: Scanned) -> None:
             header.kind, scanned.key, scanned.head, header.body_bytes, header.wall_us
         )
         raw, scanned = prefix + body, scanned._replace(intact=True)
-    if scanned.header.kind == records.BLOB and device.dropping(scanned.key):
+    if scanned.header.kind == records.BLOB and device.is_dropping(scanned.key):
         return
-    if scanned.header.kind == records.REGISTER and device.reclaim.forgetting(scanned.key):
+    if scanned.header.kind == records.REGISTER and device.reclaim.is_forgetting(scanned.key):
         return
     # The record was dropped, reclaimed or replaced during the read.
-    if not needed(device, scanned):
+    if not is_needed(device, scanned):
         return
     done: asyncio.Future[OSError | None] = asyncio.get_running_loop().create_future()
     kind = scanned.header.kind
@@ -394,17 +399,19 @@ async def _copy(device: Device, scanned: Scanned) -> None:
         device.reclaim.write_forget(range_id, names, done.set_result, limit=limit)
     else:
         if kind == records.BLOB:
-            scanned, raw = _stamped(device, scanned, raw, body)
+            scanned, raw = _with_current_stamp(device, scanned, raw, body)
         device.rewrite(scanned, raw, body, done.set_result)
     error = await done
     if error is not None:
         raise error
     if kind not in {records.BLOB, records.REGISTER}:
-        carried, _ = device.carried.get(device.log.active, (0, 0.0))
-        device.carried[device.log.active] = (carried + position.length, _now_s() + CARRIED_S)
+        carried, _ = device.carried_state.get(device.log.active, (0, 0.0))
+        device.carried_state[device.log.active] = (carried + position.length, _now_s() + CARRIED_S)
 
 
-def _stamped(device: Device, scanned: Scanned, raw: bytes, body: bytes) -> tuple[Scanned, bytes]:
+def _with_current_stamp(
+    device: Device, scanned: ScannedRecord, raw: bytes, body: bytes
+) -> tuple[ScannedRecord, bytes]:
     """Return a fragment's record updated with its current stamp.
 
     The TOUCH record that set the stamp may precede the copy in the log.
@@ -423,7 +430,7 @@ def _stamped(device: Device, scanned: Scanned, raw: bytes, body: bytes) -> tuple
     return scanned._replace(header=header, head=packed), prefix + body
 
 
-async def upkeep(device: Device) -> None:
+async def run_maintenance(device: Device) -> None:
     """Run all pending maintenance on a device, unless it has failed.
 
     Raises:
@@ -431,21 +438,21 @@ async def upkeep(device: Device) -> None:
     """
     if device.log.failed is not None:
         return
-    device.reserved_bytes = await device.env.offload(device.disk.set_aside)
+    device.reserved_bytes = await device.env.offload(device.disk.reserve_space)
     while await compact_once(device) is not None:
         pass
     await hint_files.write_missing(device)
-    await device.env.offload(device.list_segments)
+    await device.env.offload(device.write_segment_list)
 
 
 async def run_forever(devices: Sequence[Device]) -> None:
     """Periodically compact the devices and write hints until the process exits."""
     while True:
-        low = any(_is_low(device) for device in devices)
+        low = any(_is_low_on_space(device) for device in devices)
         await asyncio.sleep(LOW_CHECK_S if low else CHECK_S)
         for device in devices:
             try:
-                await upkeep(device)
+                await run_maintenance(device)
             except OSError as error:
                 log.error("compaction of %s stopped: %s", device.identity.name, error)
             except Exception:  # The other devices still need compaction.

@@ -36,7 +36,7 @@ class DeviceMaintenance:
         self._probe = probe
         self._tasks: dict[int, list[asyncio.Task[None]]] = {}
 
-    def begin(self, device: Device) -> None:
+    def add_device(self, device: Device) -> None:
         """Serve a newly opened device and start its background tasks."""
         number = device.identity.device
         self._server.serve(device)
@@ -49,7 +49,7 @@ class DeviceMaintenance:
         if device.background_task is not None:
             self._tasks[number].append(loop.create_task(device.background_task()))
 
-    def leave(self, device: Device) -> None:
+    def remove_device(self, device: Device) -> None:
         """Release a device that has left the ring.
 
         Its disk may then be removed and its number reused.
@@ -96,7 +96,7 @@ class DeviceMaintenance:
         scrub, _, *others = self._tasks.pop(number)
         for task in (scrub, *others):
             task.cancel()
-        await device.log.idle()  # The next opener of the device writes at the same offset.
+        await device.log.wait_idle()  # The next opener of the device writes at the same offset.
         await asyncio.sleep(DRAIN_S)
         device.close(clean=False)
         self._opened.remove(device)

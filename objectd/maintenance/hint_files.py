@@ -28,10 +28,10 @@ async def write_missing(device: Device) -> int:
     written = 0
     existing_files = set(device.disk.list_directory(DIRECTORY))
     for segment in device.log.segments:
-        if segment == device.log.active or segment in device.unhinted:
+        if segment == device.log.active or segment in device.hint_checked:
             continue
         # After this pass the segment either has a hint or is not worth one.
-        device.unhinted.add(segment)
+        device.hint_checked.add(segment)
         if hint_path(segment).removeprefix(f"{DIRECTORY}/") not in existing_files:
             written += await _write(device, segment)
     return written
@@ -45,7 +45,9 @@ async def _write(device: Device, segment: int) -> bool:
         while covered_bytes := await device.env.offload(writer.step):
             if not writer.is_worthwhile:
                 return False
-            await asyncio.sleep(max(covered_bytes / RATE_BYTES_S, PAUSE_FACTOR * (loop.time() - began_s)))
+            await asyncio.sleep(
+                max(covered_bytes / RATE_BYTES_S, PAUSE_FACTOR * (loop.time() - began_s))
+            )
             began_s = loop.time()
     except Corrupt as error:
         log.info("%s: no hint for segment %d: %s", device.identity.name, segment, error.message)

@@ -19,7 +19,7 @@ from core.limits import KIB, MIB
 from objectd.device import Device
 from objectd.index.interface import BAD_ROW
 from objectd.log import record as records
-from objectd.log.segment_scanner import Scanned
+from objectd.log.segment_scanner import ScannedRecord
 
 log = logging.getLogger("ringstack.objectd")
 
@@ -41,10 +41,10 @@ async def punch_dead_blobs(device: Device) -> int:
     last, _ = device.log.synced
     for segment in device.log.segments:
         live = device.segment_live(segment)
-        previous_live = device.punched.get(segment, device.log.segment_bytes(segment))
+        previous_live = device.live_at_last_punch.get(segment, device.log.segment_bytes(segment))
         if segment >= last or previous_live - live < DEAD_BYTES_MIN:
             continue
-        device.punched[segment] = live
+        device.live_at_last_punch[segment] = live
         holes = await _dead_bodies(device, segment)
         for start in range(0, len(holes), BATCH_RECORDS):
             batch = holes[start : start + BATCH_RECORDS]
@@ -81,6 +81,6 @@ async def _dead_bodies(device: Device, segment: int) -> list[tuple[int, int]]:
     return holes
 
 
-def _body_of(scanned: Scanned) -> tuple[int, int]:
+def _body_of(scanned: ScannedRecord) -> tuple[int, int]:
     position, size = scanned.position, scanned.header.body_bytes
     return position.offset + position.length - size, size

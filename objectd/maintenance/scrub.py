@@ -23,12 +23,18 @@ from core.errors import Corrupt
 from core.limits import MIB
 from objectd.device import Device
 from objectd.index import rows
-from objectd.index.segment_rows import INDEX_ROWS, IndexedRecord, mark, read_indexed_record, rows_of
-from objectd.log.segment_scanner import Scanned
+from objectd.index.segment_rows import (
+    INDEX_BATCH_ROWS,
+    IndexedRecord,
+    mark_damaged,
+    read_indexed_record,
+    scan_indexed_records,
+)
+from objectd.log.segment_scanner import ScannedRecord
 
 log = logging.getLogger("ringstack.objectd")
 
-POSITION = "scrub.json"
+POSITION_FILE = "scrub.json"
 RATE_BYTES_S = 20 * MIB
 BUSY_SHARE = 0.25  # Share of the rate used while clients are busy.
 BUSY_CALLS_S = 25.0
@@ -38,7 +44,7 @@ ROUND_INTERVAL_S = 6 * 3600.0  # Time from the start of one round to the start o
 SAVE_S = 20.0
 
 
-class Position(msgspec.Struct):
+class ScrubPosition(msgspec.Struct):
     """The scrub position of a device, stored in a small file at its root."""
 
     segment: int = 0
@@ -60,10 +66,10 @@ class Scrub:
         self._device = device
         self._rate = rate_bytes_s
         self._client_calls = client_calls
-        self._position = _load(device)
+        self._position = _load_position(device)
         self._start_requested = asyncio.Event()
         self._saved_s = 0.0
-        self._busy = (0.0, 0)
+        self._call_sample = (0.0, 0)
         device.damage.begin_scrub = self.begin
 
     # -- Rounds -----------------------------------------------------------------------------------
@@ -81,7 +87,7 @@ class Scrub:
             if self._device.log.failed is not None:
                 return  # Nothing can be repaired on a failed device.
             try:
-                await self.round()
+                await self.run_round()
             except OSError as error:
                 log.error("%s: scrub stopped: %s", self._device.identity.name, error)
 
@@ -100,7 +106,7 @@ class Scrub:
             pass
         self._start_requested.clear()
 
-    async def round(self) -> int:
+    async def run_round(self) -> int:
         """Scrub from the saved position and return the number of damaged items found.
 
         Raises:
@@ -115,38 +121,38 @@ class Scrub:
                 continue
             if segment > position.segment:
                 position.segment, position.offset = segment, 0
-            await self._segment(segment)
-        await self._index()
+            await self._scrub_segment(segment)
+        await self._scrub_index()
         position.segment = position.offset = 0
         position.rounds += 1
         device.damage.scrubbed, device.damage.scrub_rounds = 0.0, position.rounds
         await self._save()
         return device.damage.detected_count - damage_before
 
-    async def _index(self) -> None:
+    async def _scrub_index(self) -> None:
         """Verify every index row, since responses and liveness decisions rely on them."""
         device = self._device
         start, end = rows.FIRST_KEY, rows.LAST_KEY
         try:
-            while batch := list(itertools.islice(device.index.scan(start, end), INDEX_ROWS)):
+            while batch := list(itertools.islice(device.index.scan(start, end), INDEX_BATCH_ROWS)):
                 for _, value in batch:
                     if value:
                         rows.without_sum(value)
                 start = batch[-1][0] + b"\0"
-                await self._pace(sum(len(value) for _, value in batch))
+                await self._throttle(sum(len(value) for _, value in batch))
         except Corrupt as error:
             device.damage.detected_count += 1
-            device.index_is_bad(error)
+            device.on_index_corrupt(error)
 
     # -- Scrubbing one segment --------------------------------------------------------------------
 
-    async def _segment(self, segment: int) -> None:
+    async def _scrub_segment(self, segment: int) -> None:
         """Verify a segment, starting at the current position."""
         device, position = self._device, self._position
         while True:
             scan = device.log.walk_verified(segment, position.offset)
             try:
-                await self._walk(scan)
+                await self._verify_scan(scan)
                 return
             except Corrupt as error:
                 if segment not in device.log.segments:
@@ -155,12 +161,12 @@ class Scrub:
             except OSError as error:
                 self._raise_if_disk_failed(error)
             device.damage.broken_segments.add(segment)
-            resume_offset = await self._beyond(segment, position.offset)
+            resume_offset = await self._find_resume_offset(segment, position.offset)
             if resume_offset is None:
                 return
             position.offset = resume_offset
 
-    async def _walk(self, scan: Iterator[Scanned]) -> None:
+    async def _verify_scan(self, scan: Iterator[ScannedRecord]) -> None:
         """Verify the records of a scan. Raise Corrupt or OSError if the scan cannot continue."""
         device, position = self._device, self._position
         while True:
@@ -168,32 +174,36 @@ class Scrub:
             size = 0
             for scanned in batch:
                 if scanned.position.offset != position.offset:
-                    await self._between(scanned.position.segment, position.offset, scanned.position.offset)
+                    await self._verify_gap(
+                        scanned.position.segment, position.offset, scanned.position.offset
+                    )
                 if not scanned.intact:
-                    device.damage.record(scanned)
+                    device.damage.report_record(scanned)
                 size += scanned.position.length
                 position.offset = scanned.position.offset + scanned.position.length
-            await self._pace(size)
+            await self._throttle(size)
             if error is not None:
                 raise error
             if not batch:
                 return
 
-    async def _between(self, segment: int, start: int, end: int) -> None:
+    async def _verify_gap(self, segment: int, start: int, end: int) -> None:
         """Mark a damaged blob that the scan skipped between `start` and `end`."""
-        async with contextlib.aclosing(rows_of(self._device, segment)) as indexed_records:
+        async with contextlib.aclosing(
+            scan_indexed_records(self._device, segment)
+        ) as indexed_records:
             async for indexed in indexed_records:
                 if start <= indexed.position.offset < end:
                     await self._verify(indexed)
 
-    async def _beyond(self, segment: int, start: int) -> int | None:
+    async def _find_resume_offset(self, segment: int, start: int) -> int | None:
         """Return the offset of the first good indexed record after a break, or None.
 
         Bad indexed records before it are marked as damaged.
         """
         following = [
             candidate
-            async for candidate in rows_of(self._device, segment)
+            async for candidate in scan_indexed_records(self._device, segment)
             if candidate.position.offset >= start
         ]
         for indexed in sorted(following):
@@ -204,9 +214,9 @@ class Scrub:
     async def _verify(self, indexed: IndexedRecord) -> bool:
         """Read one record and mark it if it is bad. Raise OSError if the disk has failed."""
         read = await read_indexed_record(self._device, indexed)
-        await self._pace(indexed.position.length)
+        await self._throttle(indexed.position.length)
         if read is None:
-            mark(self._device, indexed)
+            mark_damaged(self._device, indexed)
         return read is not None
 
     # -- Pacing and position ----------------------------------------------------------------------
@@ -216,27 +226,27 @@ class Scrub:
 
         An unreadable sector counts only as damage.
         """
-        if not self._device.damage.read_failed(error):
+        if not self._device.damage.record_read_error(error):
             raise error
 
-    async def _pace(self, byte_count: int) -> None:
+    async def _throttle(self, byte_count: int) -> None:
         device = self._device
         loop = asyncio.get_running_loop()
         rate = self._rate * (BUSY_SHARE if self._clients_busy(loop.time()) else 1.0)
-        device.damage.scrubbed = self._share()
+        device.damage.scrubbed = self._progress()
         if loop.time() - self._saved_s > SAVE_S:
             self._saved_s = loop.time()
             await self._save()
         await asyncio.sleep(byte_count / rate)
 
     def _clients_busy(self, now_s: float) -> bool:
-        before_s, before = self._busy
+        before_s, before = self._call_sample
         calls = self._client_calls()
         if now_s - before_s > 1.0:
-            self._busy = (now_s, calls)
+            self._call_sample = (now_s, calls)
         return calls - before > BUSY_CALLS_S * max(1.0, now_s - before_s)
 
-    def _share(self) -> float:
+    def _progress(self) -> float:
         """Return the fraction of the log that this round has covered, from 0 to 1."""
         log_, position = self._device.log, self._position
         sizes = {number: log_.segment_bytes(number) for number in log_.segments}
@@ -246,24 +256,28 @@ class Scrub:
     async def _save(self) -> None:
         data = msgspec.json.encode(self._position)
         try:
-            await self._device.env.offload(lambda: self._device.disk.write_file(POSITION, data))
+            await self._device.env.offload(
+                lambda: self._device.disk.write_file(POSITION_FILE, data)
+            )
         except OSError as error:
             log.debug("%s: scrub position: %s", self._device.identity.name, error)
 
 
-def _load(device: Device) -> Position:
+def _load_position(device: Device) -> ScrubPosition:
     try:
-        stored = device.disk.read_file(POSITION)
-        position = Position() if stored is None else msgspec.json.decode(stored, type=Position)
+        stored = device.disk.read_file(POSITION_FILE)
+        position = (
+            ScrubPosition() if stored is None else msgspec.json.decode(stored, type=ScrubPosition)
+        )
     except (OSError, msgspec.MsgspecError):
-        position = Position()
+        position = ScrubPosition()
     device.damage.scrub_rounds = position.rounds
     return position
 
 
-def _next_batch(scan: Iterator[Scanned]) -> tuple[list[Scanned], Exception | None]:
+def _next_batch(scan: Iterator[ScannedRecord]) -> tuple[list[ScannedRecord], Exception | None]:
     """Return the next batch of records, and the error that ended the scan, if any."""
-    batch: list[Scanned] = []
+    batch: list[ScannedRecord] = []
     size = 0
     try:
         for scanned in itertools.islice(scan, BATCH_RECORDS):

@@ -33,11 +33,11 @@ UNCOMPARED = (
 def verify_device(device: Device, *, deep: bool) -> Iterator[Problem]:
     """Yield every inconsistency found on a device."""
     device.flush_stats()
-    yield from _segments(device)
+    yield from _check_segments(device)
     live_bytes: dict[int, int] = defaultdict(int)
-    yield from _registers(device, live_bytes)
-    yield from _blobs(device, live_bytes, deep=deep)
-    yield from _expiries(device)
+    yield from _check_registers(device, live_bytes)
+    yield from _check_blobs(device, live_bytes, deep=deep)
+    yield from _check_expiries(device)
     for number in device.log.segments:
         if device.segment_live(number) != live_bytes[number]:
             recorded = device.segment_live(number)
@@ -47,7 +47,7 @@ def verify_device(device: Device, *, deep: bool) -> Iterator[Problem]:
             )
 
 
-def _segments(device: Device) -> Iterator[Problem]:
+def _check_segments(device: Device) -> Iterator[Problem]:
     """Scan each segment from its start and check that the records are contiguous."""
     for number in device.log.segments:
         try:
@@ -58,7 +58,7 @@ def _segments(device: Device) -> Iterator[Problem]:
             yield "log", f"segment {number}: {text}"
 
 
-def _prefix(device: Device, position: LogPosition, body_bytes: int) -> tuple[bytes, bytes]:
+def _read_prefix(device: Device, position: LogPosition, body_bytes: int) -> tuple[bytes, bytes]:
     """Return the key and head of the record at a log position.
 
     Raise Corrupt or OSError if it is unreadable.
@@ -69,7 +69,7 @@ def _prefix(device: Device, position: LogPosition, body_bytes: int) -> tuple[byt
     return records.check_prefix(raw, records.decode_header(raw))
 
 
-def _registers(device: Device, live_bytes: dict[int, int]) -> Iterator[Problem]:
+def _check_registers(device: Device, live_bytes: dict[int, int]) -> Iterator[Problem]:
     counted: dict[bytes, StatsRow] = defaultdict(StatsRow)
     for key, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
         row = rows.unpack_register(value)
@@ -80,20 +80,20 @@ def _registers(device: Device, live_bytes: dict[int, int]) -> Iterator[Problem]:
         has_bytes = bool(row.flags & (wire.LIVE | wire.HIDDEN))
         counted[range_id] = totals._replace(
             live_count=totals.live_count + bool(row.flags & wire.LIVE),
-            size_bytes=(totals.size_bytes + has_bytes * row.size) % rows.SIZES,
-            digest=rows.fold(totals.digest, digest),
+            size_bytes=(totals.size_bytes + has_bytes * row.size) % rows.SIZE_MODULUS,
+            digest=rows.xor_digests(totals.digest, digest),
             stored_count=totals.stored_count + 1,
         )
         problem = "its body is lost" if row.damaged else _register_problem(device, key, row)
         if problem:
             yield "bad", f"register {name!r} of range {range_id.hex()}: {problem}"
-    yield from _statistics(device, counted)
+    yield from _check_statistics(device, counted)
 
 
 def _register_problem(device: Device, key: bytes, row: RegisterRow) -> str:
     """Describe the problem with a row's record, or return "" if there is none."""
     try:
-        logged, packed = _prefix(device, row.position, row.total_body_bytes)
+        logged, packed = _read_prefix(device, row.position, row.total_body_bytes)
         head = records.decode_register_head(packed)
         where = LogPosition(row.position.segment, row.body_offset, row.total_body_bytes)
         body = device.log.read_record(where)
@@ -106,7 +106,7 @@ def _register_problem(device: Device, key: bytes, row: RegisterRow) -> str:
     )
 
 
-def _statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Problem]:
+def _check_statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Problem]:
     total = sum(range_stats.stored_count for range_stats in counted.values())
     if device.register_count != total:
         yield "count", f"{device.register_count} registers recorded, {total} counted"
@@ -122,14 +122,14 @@ def _statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Prob
             yield "count", f"statistics of range {range_id.hex()} do not match the counted values"
         tally_key = rows.range_tally_key(device.partition_of(range_id))
         tally = ranges[tally_key]
-        digest = rows.fold(tally.digest, rows.range_digest(range_id, recorded))
+        digest = rows.xor_digests(tally.digest, rows.range_digest(range_id, recorded))
         ranges[tally_key] = PartitionDigest(
             tally.members + (not recorded.empty), tally.size + recorded.stored_count, digest
         )
-    yield from _tallies(device, rows.RANGE_TALLY_TABLE, ranges)
+    yield from _check_tallies(device, rows.RANGE_TALLY_TABLE, ranges)
 
 
-def _blobs(device: Device, live_bytes: dict[int, int], *, deep: bool) -> Iterator[Problem]:
+def _check_blobs(device: Device, live_bytes: dict[int, int], *, deep: bool) -> Iterator[Problem]:
     counted: dict[bytes, PartitionDigest] = defaultdict(PartitionDigest)
     total = 0
     for key, value in device.index.scan(rows.BLOB_TABLE, b"C"):
@@ -140,21 +140,23 @@ def _blobs(device: Device, live_bytes: dict[int, int], *, deep: bool) -> Iterato
         if not row.bad:
             tally_key = rows.piece_tally_key(row.policy, int.from_bytes(key[1:5], "big"), piece[-1])
             tally = counted[tally_key]
-            digest = rows.fold(tally.digest, rows.piece_digest(piece[:-1]))
-            counted[tally_key] = PartitionDigest(tally.members + 1, tally.size + row.body_bytes, digest)
+            digest = rows.xor_digests(tally.digest, rows.piece_digest(piece[:-1]))
+            counted[tally_key] = PartitionDigest(
+                tally.members + 1, tally.size + row.body_bytes, digest
+            )
         problem = _blob_problem(device, piece, row, deep=deep)
         if problem:
             yield "bad", f"piece {piece[-1]} of blob {piece[:-1].hex()}: {problem}"
     if device.blob_count != total:
         yield "count", f"{device.blob_count} pieces recorded, {total} counted"
-    yield from _tallies(device, rows.PIECE_TALLY_TABLE, counted)
+    yield from _check_tallies(device, rows.PIECE_TALLY_TABLE, counted)
 
 
 def _blob_problem(device: Device, piece: bytes, row: BlobRow, *, deep: bool) -> str:
     if row.bad:
         return "it is marked as corrupt"
     try:
-        logged, packed = _prefix(device, row.position, row.body_bytes)
+        logged, packed = _read_prefix(device, row.position, row.body_bytes)
         if logged != piece:
             return "its row points at another record"
         if deep:
@@ -167,7 +169,7 @@ def _blob_problem(device: Device, piece: bytes, row: BlobRow, *, deep: bool) -> 
     return ""
 
 
-def _tallies(
+def _check_tallies(
     device: Device, table: bytes, counted: dict[bytes, PartitionDigest]
 ) -> Iterator[Problem]:
     tally_rows = device.index.scan(table, rows.after_table(table))
@@ -180,7 +182,7 @@ def _tallies(
             yield "count", f"partition table {key.hex()} does not match the counted values"
 
 
-def _expiries(device: Device) -> Iterator[Problem]:
+def _check_expiries(device: Device) -> Iterator[Problem]:
     recorded = {key for key, _ in device.index.scan(rows.EXPIRY_TABLE, b"F")}
     expected = set()
     for key, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
@@ -193,7 +195,7 @@ def _expiries(device: Device) -> Iterator[Problem]:
 
 def differences(old: Index, new: Index, generation: int) -> Iterator[str]:
     """Yield the differences between two indexes of one log, ignoring obsolete stamps."""
-    before, after = _entries(old, generation), _entries(new, generation)
+    before, after = _comparable_entries(old, generation), _comparable_entries(new, generation)
     left, right = next(before, None), next(after, None)
     while left is not None or right is not None:
         if right is None or (left is not None and left[0] < right[0]):
@@ -209,7 +211,7 @@ def differences(old: Index, new: Index, generation: int) -> Iterator[str]:
             left, right = next(before, None), next(after, None)
 
 
-def _entries(index: Index, generation: int) -> Iterator[tuple[bytes, bytes]]:
+def _comparable_entries(index: Index, generation: int) -> Iterator[tuple[bytes, bytes]]:
     for key, value in index.scan(b"A", b"Z"):
         if key.startswith(UNCOMPARED) or key[:1] == rows.REPLACED_TABLE:
             continue

@@ -75,9 +75,11 @@ class BlobCalls:
 
     def _get_blob(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_get_blob(call.head)
-        self._begin(device, connection, call, self._send_blob(device, connection, call, message))
+        self._spawn_call(
+            device, connection, call, self._send_blob(device, connection, call, message)
+        )
 
-    def _begin(
+    def _spawn_call(
         self,
         device: Device,
         connection: ServerConnection,
@@ -92,7 +94,7 @@ class BlobCalls:
             except Corrupt as error:
                 if error.code != BAD_ROW:
                     raise
-                device.index_is_bad(error)
+                device.on_index_corrupt(error)
                 connection.reply(call, wire.FAILED)
 
         self._spawn(run_call())
@@ -114,10 +116,10 @@ class BlobCalls:
             except (OSError, Corrupt, msgspec.MsgspecError) as error:
                 if device.blob(message.blob, message.fragment) != row:
                     continue  # Compaction moved the record meanwhile.
-                if not isinstance(error, OSError) or device.damage.read_failed(
+                if not isinstance(error, OSError) or device.damage.record_read_error(
                     error
                 ):  # Mark the fragment as damaged, so that repair replaces it.
-                    device.damage.piece(message.blob + bytes((message.fragment,)), row)
+                    device.damage.report_piece(message.blob + bytes((message.fragment,)), row)
                     connection.reply(call, wire.CORRUPT)
                 else:
                     log.error("a blob cannot be read from %s: %s", device.identity.name, error)
@@ -137,7 +139,7 @@ class BlobCalls:
         start, end, sums = blocks_around(
             row.body_bytes, blob_head.sums, message.start, message.start + message.length
         )
-        data = await self._bytes(
+        data = await self._read_bytes(
             device, row.position.segment, row.body_offset + start, max(0, end - start)
         )
         if not sums_match(data, sums):
@@ -152,7 +154,7 @@ class BlobCalls:
     ) -> records.BlobHead:
         """Read a fragment's record head. Raise Corrupt if it belongs to another blob."""
         segment, offset, _ = row.position
-        prefix = await self._bytes(device, segment, offset, row.body_offset - offset)
+        prefix = await self._read_bytes(device, segment, offset, row.body_offset - offset)
         key, head = records.check_prefix(prefix, records.decode_header(prefix))
         if key != blob + bytes((fragment,)):
             raise Corrupt("OtherBlob", "the index points at another blob")
@@ -160,7 +162,7 @@ class BlobCalls:
 
     def _locate_blob(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_locate_blob(call.head)
-        self._begin(
+        self._spawn_call(
             device, connection, call, self._send_location(device, connection, call, message)
         )
 
@@ -190,7 +192,7 @@ class BlobCalls:
         if sum(length for _, _, _, length in byte_ranges) > FRAME_BYTES_MAX:
             connection.reply(call, wire.BAD)
             return
-        self._begin(
+        self._spawn_call(
             device, connection, call, self._send_byte_ranges(device, connection, call, byte_ranges)
         )
 
@@ -207,7 +209,7 @@ class BlobCalls:
         """
         await connection.writable()
         for blob, fragment, start, length in byte_ranges:
-            self._will_read(device, device.blob(blob, fragment), start, length)
+            self._prefetch(device, device.blob(blob, fragment), start, length)
         parts: list[bytes] = []
         for number, (blob, fragment, start, length) in enumerate(byte_ranges, 1):
             row = device.blob(blob, fragment)
@@ -224,7 +226,7 @@ class BlobCalls:
         connection.reply(call, wire.OK, wire.encode(sums), b"".join(parts))
 
     @staticmethod
-    def _will_read(device: Device, row: BlobRow | None, start: int, length: int) -> None:
+    def _prefetch(device: Device, row: BlobRow | None, start: int, length: int) -> None:
         """Prefetch the head and the requested blocks of a blob."""
         if row is None:
             return
@@ -235,7 +237,7 @@ class BlobCalls:
             device.log.will_read(segment, offset, row.body_offset - offset)
             device.log.will_read(segment, row.body_offset + low, high - low)
 
-    async def _bytes(self, device: Device, segment: int, offset: int, length: int) -> bytes:
+    async def _read_bytes(self, device: Device, segment: int, offset: int, length: int) -> bytes:
         if length <= LARGE_READ_BYTES:
             data = device.log.read_cached(segment, offset, length)
             if data is not None:
@@ -248,7 +250,7 @@ class BlobCalls:
         if message.below >= max(1, device.generation.number):
             connection.reply(call, wire.BAD)
             return
-        stored_blobs = [blob for blob in message.blobs if device.has_any(blob)]
+        stored_blobs = [blob for blob in message.blobs if device.has_any_piece(blob)]
         if message.below:
             stored_blobs = device.generation.droppable(stored_blobs, message.below)
         if not stored_blobs:

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 
-def while_counted(
+def track_in_flight(
     counter: Counter[bytes], blobs: Sequence[bytes], done: Callable[[OSError | None], None]
 ) -> Callable[[OSError | None], None]:
     """Count these blobs until the returned callback runs, which then calls `done`."""

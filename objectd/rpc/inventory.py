@@ -16,7 +16,7 @@ from objectd.index import rows
 _BEYOND_IDS = b"\xff" * (wire.BLOB_ID_BYTES + 2)
 
 
-def partitions(device: Device, connection: ServerConnection, call: Frame) -> None:
+def handle_partitions(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle PARTITIONS: list a tally per stored (policy, partition, fragment)."""
     message = maintenance_wire.decode_partitions_call(call.head)
     start = rows.PIECE_TALLY_TABLE + message.after + (b"\0" if message.after else b"")
@@ -30,7 +30,7 @@ def partitions(device: Device, connection: ServerConnection, call: Frame) -> Non
     connection.reply(call, wire.OK, b"", wire.encode(tallies))
 
 
-def range_partitions(device: Device, connection: ServerConnection, call: Frame) -> None:
+def handle_range_partitions(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle RANGE_PARTITIONS: list a tally per partition that has an index range."""
     message = maintenance_wire.decode_partitions_call(call.head)
     device.flush_stats()
@@ -43,7 +43,7 @@ def range_partitions(device: Device, connection: ServerConnection, call: Frame) 
     connection.reply(call, wire.OK, b"", wire.encode(tallies))
 
 
-def ranges(device: Device, connection: ServerConnection, call: Frame) -> None:
+def handle_ranges(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle RANGES: list the IDs, digests and stages of index ranges."""
     message = maintenance_wire.decode_ranges_call(call.head)
     device.flush_stats()
@@ -59,7 +59,7 @@ def ranges(device: Device, connection: ServerConnection, call: Frame) -> None:
     connection.reply(call, wire.OK, b"", wire.encode(range_rows))
 
 
-def blobs(device: Device, connection: ServerConnection, call: Frame) -> None:
+def handle_blobs(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle BLOBS: list the stored fragments."""
     message = maintenance_wire.decode_blobs_call(call.head)
     start, end = _bounds(device, rows.BLOB_TABLE, message.after, message.partition)
@@ -78,20 +78,20 @@ def blobs(device: Device, connection: ServerConnection, call: Frame) -> None:
     connection.reply(call, wire.OK, b"", wire.encode(blob_rows))
 
 
-def have(device: Device, connection: ServerConnection, call: Frame) -> None:
+def handle_have(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle HAVE: report whether each listed fragment is stored and undamaged."""
     message = maintenance_wire.decode_have_call(call.head)
-    present = [device.has_good(blob, fragment) for blob, fragment in message.pieces]
+    present = [device.has_intact_piece(blob, fragment) for blob, fragment in message.pieces]
     connection.reply(call, wire.OK, b"", wire.encode(present))
 
 
-def damages(device: Device, connection: ServerConnection, call: Frame) -> None:
+def handle_damages(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle DAMAGES: list damaged items that have not been replaced."""
     message = maintenance_wire.decode_damages_call(call.head)
-    connection.reply(call, wire.OK, b"", wire.encode(device.damage.report(message.limit)))
+    connection.reply(call, wire.OK, b"", wire.encode(device.damage.unrepaired(message.limit)))
 
 
-def scrub(device: Device, connection: ServerConnection, call: Frame) -> None:
+def handle_scrub(device: Device, connection: ServerConnection, call: Frame) -> None:
     """Handle SCRUB: start a scrub round now."""
     message = maintenance_wire.decode_scrub_call(call.head)
     if device.damage.begin_scrub is None:
@@ -118,11 +118,11 @@ def _bounds(
 
 
 OPERATIONS = {
-    wire.PARTITIONS: partitions,
-    wire.RANGE_PARTITIONS: range_partitions,
-    wire.RANGES: ranges,
-    wire.BLOBS: blobs,
-    wire.HAVE: have,
-    wire.DAMAGES: damages,
-    wire.SCRUB: scrub,
+    wire.PARTITIONS: handle_partitions,
+    wire.RANGE_PARTITIONS: handle_range_partitions,
+    wire.RANGES: handle_ranges,
+    wire.BLOBS: handle_blobs,
+    wire.HAVE: handle_have,
+    wire.DAMAGES: handle_damages,
+    wire.SCRUB: handle_scrub,
 }

@@ -35,7 +35,7 @@ class RangeCalls:
 
     def _list(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_list(call.head)
-        if self._ring.misplaced(connection, call, message.range_id, message.config):
+        if self._ring.reject_misplaced(connection, call, message.range_id, message.config):
             return
         if self._registers.reject_stale(device, connection, call, message.range_id, message.stage):
             return
@@ -72,7 +72,7 @@ class RangeCalls:
                 await asyncio.sleep(0)
                 page = pager.step(device.index)
         except Corrupt as error:
-            device.index_is_bad(error)
+            device.on_index_corrupt(error)
             connection.reply(call, wire.FAILED)
             return
         if version == _version(device, message):
@@ -106,7 +106,7 @@ class RangeCalls:
             connection.reply(call, wire.BAD)
             return
         for range_id, config in zip(message.range_ids, message.configs, strict=True):
-            if self._ring.misplaced(connection, call, range_id, config):
+            if self._ring.reject_misplaced(connection, call, range_id, config):
                 return
             row = device.stats(range_id)
             range_stats.append(

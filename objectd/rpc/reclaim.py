@@ -18,7 +18,7 @@ from objectd.rpc.ring import mark_failed
 
 log = logging.getLogger("ringstack.objectd")
 
-Misplaced = Callable[[ServerConnection, Frame, bytes, int], bool]
+RejectMisplaced = Callable[[ServerConnection, Frame, bytes, int], bool]
 
 
 class ReclaimCalls:
@@ -27,8 +27,8 @@ class ReclaimCalls:
     `misplaced` rejects a call that is addressed to another replica set.
     """
 
-    def __init__(self, misplaced: Misplaced) -> None:
-        self._misplaced = misplaced
+    def __init__(self, misplaced: RejectMisplaced) -> None:
+        self._reject_misplaced = misplaced
         self.operations = {
             wire.FLOOR: self._floor,
             wire.TOMBSTONES: self._tombstones,
@@ -38,7 +38,7 @@ class ReclaimCalls:
 
     def _floor(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = maintenance_wire.decode_floor(call.head)
-        if self._misplaced(connection, call, message.range_id, message.config):
+        if self._reject_misplaced(connection, call, message.range_id, message.config):
             return
         local_floor = device.stats(message.range_id).floor
         if (
@@ -68,19 +68,19 @@ class ReclaimCalls:
 
     def _tombstones(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = maintenance_wire.decode_tombstones_call(call.head)
-        if not self._misplaced(connection, call, message.range_id, message.config):
+        if not self._reject_misplaced(connection, call, message.range_id, message.config):
             page = device.reclaim.tombstones(message)
             connection.reply(call, wire.OK, b"", wire.encode(page))
 
     def _holds(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = maintenance_wire.decode_rows(call.head)
-        if not self._misplaced(connection, call, message.range_id, message.config):
-            tombstone_flags = device.reclaim.holds(message.range_id, message.rows)
+        if not self._reject_misplaced(connection, call, message.range_id, message.config):
+            tombstone_flags = device.reclaim.holds_tombstones(message.range_id, message.rows)
             connection.reply(call, wire.OK, b"", wire.encode(tombstone_flags))
 
     def _reclaim(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = maintenance_wire.decode_rows(call.head)
-        if self._misplaced(connection, call, message.range_id, message.config):
+        if self._reject_misplaced(connection, call, message.range_id, message.config):
             return
         names = device.reclaim.reclaimable(message.range_id, message.rows)
         reply_body = wire.encode(len(names))
@@ -88,7 +88,7 @@ class ReclaimCalls:
             connection.reply(call, wire.OK, b"", reply_body)
             return
         if message.floor > device.stats(message.range_id).floor:
-            device.reclaim.write_floor(message.range_id, message.floor, _nothing)
+            device.reclaim.write_floor(message.range_id, message.floor, _ignore_result)
         device.reclaim.write_forget(
             message.range_id,
             names,
@@ -96,5 +96,5 @@ class ReclaimCalls:
         )
 
 
-def _nothing(_: OSError | None) -> None:
+def _ignore_result(_: OSError | None) -> None:
     """Ignore the result, because a failure also fails the next record in the log."""

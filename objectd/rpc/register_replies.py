@@ -56,7 +56,7 @@ def reply_verified(
     if wire.digest_of(data) != row.digest:
         decode = wire.decode_read if call.operation == wire.READ else wire.decode_prepare
         message = decode(call.head)
-        device.damage.register(message.range_id, message.name, row)
+        device.damage.report_register(message.range_id, message.name, row)
         connection.reply(call, wire.CORRUPT)
         return
     prefix_bytes = row.summary_bytes + row.meta_bytes

@@ -50,7 +50,7 @@ class RegisterCalls:
         self._ring = ring
         self._writing = writing
         self._spawn = spawn
-        self._fencing: dict[tuple[int, bytes], int] = {}
+        self._pending_fences: dict[tuple[int, bytes], int] = {}
         self._ceiling_waiters: dict[int, list[Callable[[], None]]] = {}
         self.operations: dict[int, Callable[[Device, ServerConnection, Frame], None]] = {
             wire.PREPARE: self._prepare,
@@ -76,7 +76,7 @@ class RegisterCalls:
         self, device: Device, connection: ReplySink, call: Frame, range_id: bytes, stage: int
     ) -> bool:
         """Reply STALE and return True if the range is fenced at a stage above `stage`."""
-        pending_stage = self._fencing.get((device.identity.device, range_id), 0)
+        pending_stage = self._pending_fences.get((device.identity.device, range_id), 0)
         fenced_stage = max(device.stats(range_id).stage, pending_stage)
         if stage >= fenced_stage:
             return False
@@ -90,7 +90,7 @@ class RegisterCalls:
         if self._defer(device, key, lambda: self._prepare(device, connection, call)):
             return
         ballot = message.ballot
-        if self._ring.misplaced(connection, call, message.range_id, config_of(ballot)):
+        if self._ring.reject_misplaced(connection, call, message.range_id, config_of(ballot)):
             return
         if self.reject_stale(device, connection, call, message.range_id, stage_of(ballot)):
             return
@@ -116,15 +116,15 @@ class RegisterCalls:
     def _promise(self, device: Device, key: bytes, ballot: bytes) -> None:
         """Promise a ballot, and raise the promise ceiling before it is reached."""
         device.acceptor.promise(key, ballot)
-        ahead = device.acceptor.wants_ceiling(clock_of(ballot))
+        ahead = device.acceptor.advance_ceiling(clock_of(ballot))
         if ahead is not None and device.identity.device not in self._ceiling_waiters:
-            self._raise_ceiling(device, ahead, _nothing, _nothing)
+            self._raise_ceiling(device, ahead, _noop, _noop)
 
     def _prepare_series(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         """Promise all names of a range to a proposer that adds names from `first` on."""
         message = wire.decode_prepare_series(call.head)
         range_id, ballot = message.range_id, message.ballot
-        if max(len(message.first), len(message.end)) > rows.NAME_CUT_BYTES:
+        if max(len(message.first), len(message.end)) > rows.NAME_TRUNCATE_BYTES:
             connection.reply(call, wire.BAD)  # Longer names are not stored in order.
             return
         start = rows.register_key(range_id, message.first)
@@ -133,7 +133,7 @@ class RegisterCalls:
             if number == device.identity.device and start <= key < end:
                 self._defer(device, key, lambda: self._prepare_series(device, connection, call))
                 return
-        if self._ring.misplaced(connection, call, range_id, config_of(ballot)):
+        if self._ring.reject_misplaced(connection, call, range_id, config_of(ballot)):
             return
         if self.reject_stale(device, connection, call, range_id, stage_of(ballot)):
             return
@@ -185,7 +185,7 @@ class RegisterCalls:
                 on_written,
             )
             return False
-        needed = device.acceptor.needs_ceiling(message.ballot)
+        needed = device.acceptor.required_ceiling(message.ballot)
         if needed is not None:
             self._raise_ceiling(device, needed, retry, failed)
             return False
@@ -208,7 +208,7 @@ class RegisterCalls:
         def done(error: OSError | None) -> None:
             waiting = self._ceiling_waiters.pop(device.identity.device)
             if error is None:
-                device.acceptor.ceiling_synced(ceiling_us)
+                device.acceptor.on_ceiling_synced(ceiling_us)
             else:
                 if device.log.failed is None:  # A failed log has already been reported.
                     log.error("cannot sync a promise ceiling: %s", error)
@@ -232,7 +232,9 @@ class RegisterCalls:
         if self._defer(device, key, lambda: self._accept(device, connection, call)):
             return
         if not message.chosen and (
-            self._ring.misplaced(connection, call, message.range_id, config_of(message.ballot))
+            self._ring.reject_misplaced(
+                connection, call, message.range_id, config_of(message.ballot)
+            )
             or self.reject_stale(
                 device, connection, call, message.range_id, stage_of(message.ballot)
             )
@@ -273,7 +275,7 @@ class RegisterCalls:
             connection.reply(call, wire.FULL)
             return
         if not message.chosen:
-            device.acceptor.accepting(key, message.ballot)
+            device.acceptor.begin_accept(key, message.ballot)
         slot = (device.identity.device, key)
         self._writing[slot] = []
 
@@ -287,9 +289,9 @@ class RegisterCalls:
 
         def done(error: OSError | None) -> None:
             waiting = self._writing.pop(slot)
-            self._ring.written(slot)
+            self._ring.on_write_done(slot)
             if error is None:
-                device.acceptor.stored(key, message.ballot)
+                device.acceptor.finish_accept(key, message.ballot)
             if not replied:
                 connection.reply(call, status_of(error))
             for retry in waiting:
@@ -302,7 +304,7 @@ class RegisterCalls:
         key = rows.register_key(message.range_id, message.name)
         if self._defer(device, key, lambda: self._read(device, connection, call)):
             return
-        if self._ring.misplaced(connection, call, message.range_id, message.config):
+        if self._ring.reject_misplaced(connection, call, message.range_id, message.config):
             return
         if self.reject_stale(device, connection, call, message.range_id, message.stage):
             return
@@ -341,9 +343,9 @@ class RegisterCalls:
                 call, wire.OK, encode_replica_state(row, fence), row.summary + row.meta
             )
         else:
-            self._reply_logged(device, connection, call, row, want=want, fence=fence)
+            self._reply_from_log(device, connection, call, row, want=want, fence=fence)
 
-    def _reply_logged(
+    def _reply_from_log(
         self,
         device: Device,
         connection: ServerConnection,
@@ -363,9 +365,9 @@ class RegisterCalls:
         if data is not None:
             reply_verified(device, connection, call, row, want=want, fence=fence, data=data)
             return
-        self._spawn(self._reply_read(device, connection, call, row, want=want, fence=fence))
+        self._spawn(self._read_and_reply(device, connection, call, row, want=want, fence=fence))
 
-    async def _reply_read(
+    async def _read_and_reply(
         self,
         device: Device,
         connection: ServerConnection,
@@ -387,7 +389,7 @@ class RegisterCalls:
 
     def _fence(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_fence(call.head)
-        if self._ring.misplaced(connection, call, message.range_id, message.config):
+        if self._ring.reject_misplaced(connection, call, message.range_id, message.config):
             return
         if self.reject_stale(device, connection, call, message.range_id, message.stage):
             return
@@ -409,11 +411,11 @@ class RegisterCalls:
         listing that follows the fence could miss it.
         """
         slot = (device.identity.device, range_id)
-        self._fencing[slot] = max(stage, self._fencing.get(slot, 0))
+        self._pending_fences[slot] = max(stage, self._pending_fences.get(slot, 0))
 
         def written(error: OSError | None) -> None:
-            if self._fencing.get(slot) == stage:
-                del self._fencing[slot]
+            if self._pending_fences.get(slot) == stage:
+                del self._pending_fences[slot]
             done(error)
 
         device.write(records.FENCE, range_id, stage.to_bytes(4, "big"), (), written)
@@ -445,5 +447,5 @@ _NO_FENCE = RangeFence(b"", 0)
 _ABSENT = (ZERO, 0, 0, 0, b"", 0, 0, 0)
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """Do nothing (callback for a ceiling write that no call waits for)."""

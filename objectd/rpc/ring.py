@@ -33,7 +33,7 @@ ADMIT_RETRY_S = 5.0
 Slot = tuple[int, bytes]
 
 
-class Awaited(NamedTuple):
+class PendingWrite(NamedTuple):
     """A device with a pending write, and the deadline for that write."""
 
     device: Device
@@ -58,8 +58,8 @@ class RingCalls:
         self._devices = devices
         self._writing = writing
         self._spawn = spawn
-        self._draining: dict[Slot, Awaited] = {}
-        self._learning = asyncio.Lock()
+        self._draining: dict[Slot, PendingWrite] = {}
+        self._install_lock = asyncio.Lock()
         self.placement = placement
         frames.epoch = placement.epoch.number
         self.process_operations = {wire.RING: self._send_ring, wire.PUSH_RING: self._push_ring}
@@ -74,25 +74,25 @@ class RingCalls:
         that should hold data but was never written first resynchronises from other replicas.
         """
         epoch = self.placement.epoch
-        if _is_missed(device, epoch):
+        if _is_unexpectedly_empty(device, epoch):
             try:
                 device.begin_doubt()
             except OSError as error:
                 mark_failed(device, error)
                 return
-        if self._learning.locked():
+        if self._install_lock.locked():
             self._spawn(self._admit(device))  # Wait for the ring that is being installed.
         elif device.state.epoch == epoch.number:
             self._devices[device.identity.device] = device
-        elif device.state.epoch > epoch.number or _joined_by(device, epoch):
+        elif device.state.epoch > epoch.number or _newly_joined_partitions(device, epoch):
             self._spawn(self._admit(device))
-        elif self._try_follow(device, epoch):
+        elif self._try_adopt_ring(device, epoch):
             self._devices[device.identity.device] = device
 
     @staticmethod
-    def _try_follow(device: Device, epoch: Epoch) -> bool:
+    def _try_adopt_ring(device: Device, epoch: Epoch) -> bool:
         try:
-            device.follow(epoch)
+            device.adopt_ring(epoch)
         except OSError as error:
             mark_failed(device, error)
             return False
@@ -105,9 +105,9 @@ class RingCalls:
             try:
                 if device.state.epoch > self.placement.epoch.number:
                     await self._install_stored_ring(device)
-                async with self._learning:
+                async with self._install_lock:
                     if device.state.epoch <= self.placement.epoch.number:
-                        if await self._follow(device, self.placement.epoch):
+                        if await self._adopt_ring(device, self.placement.epoch):
                             self._devices[device.identity.device] = device
                         return
             except (OSError, Corrupt, Conflict) as error:
@@ -126,16 +126,16 @@ class RingCalls:
         log.warning("%s last used ring %d", device.identity.name, ring.number)
         await self.install(ring)
 
-    async def _follow(self, device: Device, epoch: Epoch) -> bool:
+    async def _adopt_ring(self, device: Device, epoch: Epoch) -> bool:
         """Clear the partitions that a device joins and move it to `epoch`.
 
         On error, mark the device as failed and return False.
         """
         try:
-            for partition in _joined_by(device, epoch):
+            for partition in _newly_joined_partitions(device, epoch):
                 await purge_partition(device, partition)
             async with asyncio.timeout(WRITE_TIMEOUT_S):
-                await device.env.offload(lambda: device.follow(epoch))
+                await device.env.offload(lambda: device.adopt_ring(epoch))
         except OSError as error:  # This includes TimeoutError.
             mark_failed(device, error)
             return False
@@ -154,12 +154,14 @@ class RingCalls:
             OSError: The ring cannot be stored.
             Conflict: The ring conflicts with the known one.
         """
-        async with self._learning:
+        async with self._install_lock:
             old = self.placement.epoch
             if epoch.number <= old.number:
                 return
             devices = list(self._devices.items())
-            followed = await asyncio.gather(*(self._follow(device, epoch) for _, device in devices))
+            followed = await asyncio.gather(
+                *(self._adopt_ring(device, epoch) for _, device in devices)
+            )
             for (number, _), adopted in zip(devices, followed, strict=True):
                 if not adopted:
                     self._devices.pop(number, None)
@@ -173,10 +175,10 @@ class RingCalls:
         for slot in self._writing():
             device = self._devices.get(slot[0])
             if device is not None:
-                self._draining.setdefault(slot, Awaited(device, until_s))
+                self._draining.setdefault(slot, PendingWrite(device, until_s))
         if self._draining:
             loop.call_at(until_s, self._fail_overdue_devices, until_s)
-        self.written(None)
+        self.on_write_done(None)
 
     def _fail_overdue_devices(self, now_s: float) -> None:
         """Fail devices whose writes from before a ring change have missed the deadline."""
@@ -187,16 +189,18 @@ class RingCalls:
             if self._devices.get(slot[0]) is device:
                 del self._devices[slot[0]]
                 mark_failed(device, TimeoutError("a write did not complete before the deadline"))
-        self.written(None)
+        self.on_write_done(None)
 
-    def written(self, slot: Slot | None) -> None:
+    def on_write_done(self, slot: Slot | None) -> None:
         """Record that an accept is durable or has failed."""
         if slot is not None:
             self._draining.pop(slot, None)
         if not self._draining:
             self._frames.epoch = self.placement.epoch.number
 
-    def misplaced(self, connection: ReplySink, call: Frame, range_id: bytes, config: int) -> bool:
+    def reject_misplaced(
+        self, connection: ReplySink, call: Frame, range_id: bytes, config: int
+    ) -> bool:
         """Reject a call for another replica set of its range, and return True if so."""
         status = self.placement.rejection_status(range_id, config)
         if status is None and wire.ANY_CONFIG > config > self._frames.epoch:
@@ -213,9 +217,9 @@ class RingCalls:
         connection.reply(call, wire.OK, b"", encode_epoch(epoch) if newer else b"")
 
     def _push_ring(self, connection: ServerConnection, call: Frame) -> None:
-        self._spawn(self._learn(connection, call))
+        self._spawn(self._install_and_reply(connection, call))
 
-    async def _learn(self, connection: ServerConnection, call: Frame) -> None:
+    async def _install_and_reply(self, connection: ServerConnection, call: Frame) -> None:
         try:
             await self.install(decode_epoch(bytes(call.body), "a ring received over RPC"))
         except (Corrupt, Conflict) as error:
@@ -268,7 +272,7 @@ def mark_failed(device: Device, error: OSError) -> None:
         device.log.failed = OSError(errno.EIO, f"the device could not save its state: {error}")
 
 
-def _is_missed(device: Device, epoch: Epoch) -> bool:
+def _is_unexpectedly_empty(device: Device, epoch: Epoch) -> bool:
     """Return True if a device that should hold data has never been written.
 
     An empty directory was then mistaken for its disk. This happens when the system disk is restored
@@ -277,23 +281,25 @@ def _is_missed(device: Device, epoch: Epoch) -> bool:
     """
     if device.state.epoch or device.log.synced != (0, 0):
         return False
-    joining = set(joined(epoch, device.identity.device, 0)) if epoch.joint else set()
+    joining = set(joined_partitions(epoch, device.identity.device, 0)) if epoch.joint else set()
     return any(
         since > 1 and partition not in joining and is_member(epoch, device, partition)
         for partition, since in enumerate(epoch.since)
     )
 
 
-def _joined_by(device: Device, epoch: Epoch) -> list[int]:
+def _newly_joined_partitions(device: Device, epoch: Epoch) -> list[int]:
     """Return the partitions that a device has joined since its last followed ring.
 
     Devices of the earliest releases have no recorded ring, so the result is empty.
     """
     followed_epoch = device.state.epoch
-    return joined(epoch, device.identity.device, followed_epoch) if followed_epoch else []
+    return (
+        joined_partitions(epoch, device.identity.device, followed_epoch) if followed_epoch else []
+    )
 
 
-def joined(epoch: Epoch, device: int, followed_epoch: int) -> list[int]:
+def joined_partitions(epoch: Epoch, device: int, followed_epoch: int) -> list[int]:
     """Return the partitions moved to a device by a change begun after an epoch.
 
     Later epochs in which nothing moves may have followed that change.

@@ -67,7 +67,7 @@ class ObjectServer:
             **inventory.OPERATIONS,
             **self.ring.operations,
             wire.RELEARNED: self._relearned,
-            **ReclaimCalls(self.ring.misplaced).operations,
+            **ReclaimCalls(self.ring.reject_misplaced).operations,
             **SweepCalls(self._spawn).operations,
             **BlobCalls(env, self._spawn, lambda: self.frames.epoch).operations,
         }
@@ -107,13 +107,13 @@ class ObjectServer:
             if device is None or may_lack_state(device, call):
                 connection.reply(call, wire.FAILED)
                 return
-            self._perform(operation, device, connection, call)
+            self._run_operation(operation, device, connection, call)
         except (msgspec.DecodeError, msgspec.ValidationError) as error:
             log.warning("rejected a malformed call: %s", error)
             connection.reply(call, wire.BAD)
 
     @staticmethod
-    def _perform(
+    def _run_operation(
         operation: Operation, device: Device, connection: ServerConnection, call: Frame
     ) -> None:
         """Run a call on a device, and fail it if the index is damaged."""
@@ -122,7 +122,7 @@ class ObjectServer:
         except Corrupt as error:
             if error.code != BAD_ROW:
                 raise
-            device.index_is_bad(error)
+            device.on_index_corrupt(error)
             connection.reply(call, wire.FAILED)
 
     # -- Resynchronisation ------------------------------------------------------------------------
@@ -167,5 +167,5 @@ class ObjectServer:
         """Stop listening, let writes finish, close the devices."""
         self.frames.close()
         for device in self.devices.values():
-            await device.log.idle()
+            await device.log.wait_idle()
             device.close(clean=clean)

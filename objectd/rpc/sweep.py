@@ -64,7 +64,7 @@ class SweepCalls:
 
     @staticmethod
     def _end(device: Device, connection: ServerConnection, call: Frame) -> None:
-        device.generation.end(maintenance_wire.decode_sweep(call.head).number)
+        device.generation.end_pass(maintenance_wire.decode_sweep(call.head).number)
         connection.reply(call, wire.OK)
 
     def _references(self, device: Device, connection: ServerConnection, call: Frame) -> None:
@@ -73,7 +73,7 @@ class SweepCalls:
         if not _can_serve(device, message):
             connection.reply(call, wire.ABSENT)
             return
-        walk = generation.replaced if message.replaced else generation.current
+        walk = generation.replaced_records if message.replaced else generation.current_records
         scanned_count = size = 0
         last, references = b"", list[ReferenceRow]()
         for reference in itertools.islice(walk(message.after), SCANNED_MAX):
@@ -114,7 +114,7 @@ async def _send_references(
     referencing: list[maintenance_wire.ReferencingRecord] = []
     for reference in references:
         try:
-            meta = await _meta_of(device, reference, replaced=message.replaced)
+            meta = await _read_current_meta(device, reference, replaced=message.replaced)
         except (OSError, Corrupt) as error:
             log.error(
                 "%s: cannot read a record that references blobs: %s", device.identity.name, error
@@ -122,7 +122,7 @@ async def _send_references(
             connection.reply(call, wire.CORRUPT)
             return
         if meta:
-            referencing.append(_row(reference, meta, replaced=message.replaced))
+            referencing.append(_referencing_record(reference, meta, replaced=message.replaced))
     if not _can_serve(device, message):
         connection.reply(call, wire.ABSENT)
         return
@@ -139,7 +139,7 @@ def _can_serve(device: Device, message: maintenance_wire.ReferencesCall) -> bool
     return generation.number == message.number and generation.complete
 
 
-def _row(
+def _referencing_record(
     reference: ReferenceRow, meta: bytes, *, replaced: bool
 ) -> maintenance_wire.ReferencingRecord:
     assert reference.row is not None
@@ -151,7 +151,7 @@ def _row(
     )
 
 
-async def _meta_of(device: Device, reference: ReferenceRow, *, replaced: bool) -> bytes:
+async def _read_current_meta(device: Device, reference: ReferenceRow, *, replaced: bool) -> bytes:
     """Return a register's metadata, or empty bytes if it was replaced meanwhile.
 
     It is then listed with the replaced records.
@@ -162,7 +162,7 @@ async def _meta_of(device: Device, reference: ReferenceRow, *, replaced: bool) -
     while True:
         assert row is not None
         try:
-            return await _meta(device, row)
+            return await _read_meta(device, row)
         except (OSError, Corrupt):
             value = device.index.get(rows.REGISTER_TABLE + reference.key)
             current = None if replaced or value is None else rows.unpack_register(value)
@@ -173,7 +173,7 @@ async def _meta_of(device: Device, reference: ReferenceRow, *, replaced: bool) -
             row = current  # Compaction moved the record meanwhile.
 
 
-async def _meta(device: Device, row: RegisterRow) -> bytes:
+async def _read_meta(device: Device, row: RegisterRow) -> bytes:
     """Return a row's metadata. Raise OSError or Corrupt if it is unreadable."""
     if row.damaged:
         raise Corrupt("Damaged", "its body is lost on this device")

@@ -37,7 +37,7 @@ WRITE_ACP = "WRITE_ACP"
 PERMISSIONS = frozenset({FULL_CONTROL, READ, WRITE, READ_ACP, WRITE_ACP})
 
 # The permission that allows each action, in the bucket's ACL or the object's ACL.
-OF_BUCKET = {
+BUCKET_PERMISSIONS = {
     "s3:ListBucket": READ,
     "s3:ListBucketVersions": READ,
     "s3:ListBucketMultipartUploads": READ,
@@ -46,7 +46,7 @@ OF_BUCKET = {
     "s3:GetBucketAcl": READ_ACP,
     "s3:PutBucketAcl": WRITE_ACP,
 }
-OF_OBJECT = {
+OBJECT_PERMISSIONS = {
     "s3:GetObject": READ,
     "s3:GetObjectVersion": READ,
     "s3:GetObjectAcl": READ_ACP,
@@ -66,12 +66,12 @@ _CANNED = {
     BUCKET_OWNER_READ: (),
     BUCKET_OWNER_FULL_CONTROL: (),
 }
-_OF_BUCKET_OWNER = {BUCKET_OWNER_READ: READ, BUCKET_OWNER_FULL_CONTROL: FULL_CONTROL}
+_BUCKET_OWNER_PERMISSIONS = {BUCKET_OWNER_READ: READ, BUCKET_OWNER_FULL_CONTROL: FULL_CONTROL}
 _CANONICAL_ID = re.compile(r"[0-9a-f]{64}\Z")
 _GRANTEE = re.compile(r'\s*(id|uri|emailAddress)\s*=\s*(?:"([^"]*)"|([^",\s]*))\s*\Z')
 
 # Maps an email address to the canonical ID of its account.
-Resolve = Callable[[str], str | None]
+EmailResolver = Callable[[str], str | None]
 
 
 class Grant(NamedTuple):
@@ -80,7 +80,7 @@ class Grant(NamedTuple):
     grantee: str
     permission: str
 
-    def reaches(self, principal: Principal, *, by_role: bool) -> bool:
+    def applies_to(self, principal: Principal, *, by_role: bool) -> bool:
         """Return True if the grant applies to a principal.
 
         `by_role` means that the principal may use grants made to its account.
@@ -101,7 +101,7 @@ class Grant(NamedTuple):
 Grants = tuple[Grant, ...]
 
 
-def checked(grants: Sequence[Grant]) -> Grants:
+def validate_grants(grants: Sequence[Grant]) -> Grants:
     """Return the grants without duplicates.
 
     Raises:
@@ -120,8 +120,8 @@ def canned(name: str, owner: str, bucket_owner: str) -> Grants | None:
         return None
     full = Grant(canonical_id(owner), FULL_CONTROL)
     grants = [full, *(Grant(*pair) for pair in _CANNED[name])]
-    if name in _OF_BUCKET_OWNER and bucket_owner != owner:
-        grants.append(Grant(canonical_id(bucket_owner), _OF_BUCKET_OWNER[name]))
+    if name in _BUCKET_OWNER_PERMISSIONS and bucket_owner != owner:
+        grants.append(Grant(canonical_id(bucket_owner), _BUCKET_OWNER_PERMISSIONS[name]))
     return tuple(grants)
 
 
@@ -130,7 +130,7 @@ def private(owner: str) -> Grants:
     return (Grant(canonical_id(owner), FULL_CONTROL),)
 
 
-def of_headers(headers: Mapping[str, str], resolve: Resolve | None = None) -> Grants:
+def parse_headers(headers: Mapping[str, str], resolve: EmailResolver | None = None) -> Grants:
     """Parse the values of `x-amz-grant-*` headers, keyed by permission.
 
     Raises:
@@ -144,14 +144,14 @@ def of_headers(headers: Mapping[str, str], resolve: Resolve | None = None) -> Gr
             if match is None:
                 raise Refused("InvalidArgument", "Argument format not recognized")
             kind, value = match[1], match[2] if match[2] is not None else match[3]
-            grants.append(Grant(grantee(kind, value, resolve), permission))
-    return checked(grants)
+            grants.append(Grant(resolve_grantee(kind, value, resolve), permission))
+    return validate_grants(grants)
 
 
-def grantee(kind: str, value: str, resolve: Resolve | None = None) -> str:
+def resolve_grantee(kind: str, value: str, resolve: EmailResolver | None = None) -> str:
     """Resolve an `id`, `uri` or `emailAddress` to a canonical ID or group name.
 
-    Raise Refused as `of_headers` does.
+    Raise Refused as `parse_headers` does.
     """
     if kind == "uri":
         if value not in GROUP_OF_URI:
@@ -190,16 +190,16 @@ def without_public(grants: Grants) -> Grants:
 
 def to_attribute(grants: Grants, owner: str) -> str | None:
     """Encode an ACL as an attribute value, or return None if it is private to `owner`."""
-    return None if grants == private(owner) else encoded(grants)
+    return None if grants == private(owner) else encode(grants)
 
 
-def encoded(grants: Grants) -> str:
+def encode(grants: Grants) -> str:
     """Encode an ACL as space-separated `PERMISSION=grantee` pairs."""
     return " ".join(f"{permission}={grantee_id}" for grantee_id, permission in grants)
 
 
 @lru_cache(maxsize=1024)
-def decoded(text: str) -> Grants:
+def decode(text: str) -> Grants:
     """Decode an ACL from its attribute value. Raise Corrupt if it is invalid."""
     grants = []
     for pair in text.split():

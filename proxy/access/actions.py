@@ -14,7 +14,7 @@ BUCKET = "bucket"
 OBJECT = "object"
 ROLE = "role"
 
-_OF_BUCKETS = """
+_BUCKET_ACTIONS = """
     CreateBucket CreateBucketMetadataTableConfiguration DeleteBucket
     DeleteBucketMetadataTableConfiguration DeleteBucketPolicy DeleteBucketWebsite
     GetAccelerateConfiguration GetAnalyticsConfiguration GetBucketAbac GetBucketAcl GetBucketCORS
@@ -33,7 +33,7 @@ _OF_BUCKETS = """
     PutReplicationConfiguration UpdateBucketMetadataInventoryTableConfiguration
     UpdateBucketMetadataJournalTableConfiguration
 """
-_OF_OBJECTS = """
+_OBJECT_ACTIONS = """
     AbortMultipartUpload BypassGovernanceRetention DeleteObject DeleteObjectTagging
     DeleteObjectVersion DeleteObjectVersionTagging GetObject GetObjectAcl GetObjectAttributes
     GetObjectLegalHold GetObjectRetention GetObjectTagging GetObjectTorrent GetObjectVersion
@@ -46,24 +46,26 @@ _OF_OBJECTS = """
 
 ACTIONS = (
     {"s3:ListAllMyBuckets": SERVICE}
-    | {"s3:" + name: BUCKET for name in _OF_BUCKETS.split()}
-    | {"s3:" + name: OBJECT for name in _OF_OBJECTS.split()}
+    | {"s3:" + name: BUCKET for name in _BUCKET_ACTIONS.split()}
+    | {"s3:" + name: OBJECT for name in _OBJECT_ACTIONS.split()}
 )
 ASSUME_ROLE = "sts:AssumeRole"
-NAMED = ACTIONS | {ASSUME_ROLE: ROLE}  # All actions that a policy can name.
-_LOWER = {action.lower(): action for action in NAMED}
+ALL_ACTIONS = ACTIONS | {ASSUME_ROLE: ROLE}  # All actions that a policy can name.
+_BY_LOWER_NAME = {action.lower(): action for action in ALL_ACTIONS}
 
 
-def reads(action: str) -> bool:
+def is_read_only(action: str) -> bool:
     """Return True if the action is read-only."""
     return action.startswith(("s3:Get", "s3:List"))
 
 
 @lru_cache(maxsize=1024)
-def actions_like(pattern: str) -> frozenset[str]:
+def matching_actions(pattern: str) -> frozenset[str]:
     """Return the actions that match a policy's `Action` pattern, ignoring case.
 
     The set is empty if no action matches.
     """
     action_pattern = wildcards(pattern.lower())
-    return frozenset(action for lower, action in _LOWER.items() if matches(action_pattern, lower))
+    return frozenset(
+        action for lower, action in _BY_LOWER_NAME.items() if matches(action_pattern, lower)
+    )

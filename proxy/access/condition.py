@@ -20,7 +20,7 @@ from decimal import Decimal
 from typing import Any, NamedTuple, Protocol
 from urllib.parse import parse_qsl
 
-from proxy.access.pattern import ANY, ONE, Context, Template, matches, template
+from proxy.access.pattern import ANY, ONE, Context, Template, matches, parse_template
 
 KEYS = frozenset(
     {
@@ -77,10 +77,10 @@ def any_of(results: Iterable[bool | None]) -> bool | None:
 
 def all_of(results: Iterable[bool | None]) -> bool | None:
     """Return the three-valued AND of the results, where None means unknown."""
-    return opposite(any_of(opposite(result) for result in results))
+    return negate(any_of(negate(result) for result in results))
 
 
-def opposite(result: bool | None) -> bool | None:  # noqa: FBT001 - the only argument
+def negate(result: bool | None) -> bool | None:  # noqa: FBT001 - the only argument
     """Return the three-valued NOT of a result, where None means unknown."""
     return None if result is None else not result
 
@@ -92,7 +92,7 @@ def is_key(name: str) -> bool:
     return name in KEYS
 
 
-def of_tags(prefix: str, tags: Iterable[tuple[str, str]]) -> dict[str, tuple[str, ...]]:
+def tag_conditions(prefix: str, tags: Iterable[tuple[str, str]]) -> dict[str, tuple[str, ...]]:
     """Return condition values for tags, keyed by `prefix` plus the lower-case name.
 
     Tags whose names differ only in case get the value UNKNOWN.
@@ -107,31 +107,31 @@ def of_tags(prefix: str, tags: Iterable[tuple[str, str]]) -> dict[str, tuple[str
 # -- Values ---------------------------------------------------------------------------------------
 
 
-def _text(value: str, *, variables: bool) -> Template:
-    return template(value, wild=False, variables=variables)
+def _parse_string(value: str, *, variables: bool) -> Template:
+    return parse_template(value, wild=False, variables=variables)
 
 
-def _text_any_case(value: str, *, variables: bool) -> Template:
-    return template(value.casefold(), wild=False, variables=variables)
+def _parse_string_ignore_case(value: str, *, variables: bool) -> Template:
+    return parse_template(value.casefold(), wild=False, variables=variables)
 
 
-def _pattern(value: str, *, variables: bool) -> Template:
-    return template(value, wild=True, variables=variables)
+def _parse_pattern(value: str, *, variables: bool) -> Template:
+    return parse_template(value, wild=True, variables=variables)
 
 
-def _arn(value: str, *, variables: bool) -> Template:
-    parsed = template(value, wild=True, variables=variables)
+def _parse_arn(value: str, *, variables: bool) -> Template:
+    parsed = parse_template(value, wild=True, variables=variables)
     if len(value.split(":", ARN_PARTS - 1)) != ARN_PARTS:
         raise ValueError(value)
     return parsed
 
 
-def _same(expected: Template, actual: str, context: Context) -> bool | None:
+def _equals(expected: Template, actual: str, context: Context) -> bool | None:
     text = expected.resolve(context)
     return None if text is None else text == actual
 
 
-def _same_any_case(expected: Template, actual: str, context: Context) -> bool | None:
+def _equals_ignore_case(expected: Template, actual: str, context: Context) -> bool | None:
     text = expected.resolve(context)
     return None if text is None else text.casefold() == actual.casefold()
 
@@ -150,13 +150,13 @@ def _like_arn(expected: Template, actual: str, context: Context) -> bool | None:
     return len(patterns) == len(parts) and all(map(matches, patterns, parts))
 
 
-def _number(value: str) -> Decimal:
+def _parse_number(value: str) -> Decimal:
     if not _NUMBER.match(value):
         raise ValueError(value)
     return Decimal(value)
 
 
-def _timestamp(value: str) -> Decimal:
+def _parse_timestamp(value: str) -> Decimal:
     """Parse an ISO 8601 date or a Unix timestamp into seconds since 1970."""
     if _NUMBER.match(value):
         return Decimal(value)
@@ -168,27 +168,27 @@ def _timestamp(value: str) -> Decimal:
 _EPOCH = dt.datetime.fromtimestamp(0, dt.UTC)
 
 
-def _flag(value: str) -> bool:
+def _parse_bool(value: str) -> bool:
     lower = value.lower()
     if lower not in {"true", "false"}:
         raise ValueError(value)
     return lower == "true"
 
 
-def _bytes(value: str) -> bytes:
+def _parse_base64(value: str) -> bytes:
     try:
         return base64.b64decode(value, validate=True)
     except (binascii.Error, ValueError):
         raise ValueError(value) from None
 
 
-def _network(value: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+def _parse_network(value: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
     if not _CIDR.match(value):
         raise ValueError(value)
     return ipaddress.ip_network(value, strict=False)
 
 
-def _within(
+def _in_network(
     network: ipaddress.IPv4Network | ipaddress.IPv6Network, actual: str, _context: Context
 ) -> bool | None:
     try:
@@ -199,7 +199,7 @@ def _within(
     return (mapped or address) in network
 
 
-def _plain(parse: Callable[[str], Any]) -> Parse:
+def _no_variables(parse: Callable[[str], Any]) -> Parse:
     """Adapt a parser for values that cannot contain variables."""
 
     def read(value: str, *, variables: bool) -> Any:
@@ -209,7 +209,7 @@ def _plain(parse: Callable[[str], Any]) -> Parse:
     return read
 
 
-def _by(parse: Callable[[str], Any], compare: Callable[[Any, Any], bool]) -> Compare:
+def _comparing(parse: Callable[[str], Any], compare: Callable[[Any, Any], bool]) -> Compare:
     """Return a comparison that parses the request value like the policy value."""
 
     def decide(expected: Any, actual: str, _context: Context) -> bool | None:
@@ -234,19 +234,24 @@ class Operator(NamedTuple):
 
 def _operators() -> dict[str, Operator]:
     table = {
-        "Bool": Operator(_plain(_flag), _by(_flag, operator.eq)),
-        "BinaryEquals": Operator(_plain(_bytes), _by(_bytes, operator.eq)),
-        "IpAddress": Operator(_plain(_network), _within),
-        "NotIpAddress": Operator(_plain(_network), _within, negated=True),
+        "Bool": Operator(_no_variables(_parse_bool), _comparing(_parse_bool, operator.eq)),
+        "BinaryEquals": Operator(
+            _no_variables(_parse_base64), _comparing(_parse_base64, operator.eq)
+        ),
+        "IpAddress": Operator(_no_variables(_parse_network), _in_network),
+        "NotIpAddress": Operator(_no_variables(_parse_network), _in_network, negated=True),
     }
     negatable: dict[str, tuple[Parse, Compare]] = {
-        "String{}Equals": (_text, _same),
-        "String{}EqualsIgnoreCase": (_text_any_case, _same_any_case),
-        "String{}Like": (_pattern, _like),
-        "Arn{}Equals": (_arn, _like_arn),
-        "Arn{}Like": (_arn, _like_arn),
-        "Numeric{}Equals": (_plain(_number), _by(_number, operator.eq)),
-        "Date{}Equals": (_plain(_timestamp), _by(_timestamp, operator.eq)),
+        "String{}Equals": (_parse_string, _equals),
+        "String{}EqualsIgnoreCase": (_parse_string_ignore_case, _equals_ignore_case),
+        "String{}Like": (_parse_pattern, _like),
+        "Arn{}Equals": (_parse_arn, _like_arn),
+        "Arn{}Like": (_parse_arn, _like_arn),
+        "Numeric{}Equals": (_no_variables(_parse_number), _comparing(_parse_number, operator.eq)),
+        "Date{}Equals": (
+            _no_variables(_parse_timestamp),
+            _comparing(_parse_timestamp, operator.eq),
+        ),
     }
     for name, (parse, compare) in negatable.items():
         table[name.format("")] = Operator(parse, compare)
@@ -258,8 +263,12 @@ def _operators() -> dict[str, Operator]:
         "GreaterThanEquals": operator.ge,
     }
     for name, order in orderings.items():
-        table["Numeric" + name] = Operator(_plain(_number), _by(_number, order))
-        table["Date" + name] = Operator(_plain(_timestamp), _by(_timestamp, order))
+        table["Numeric" + name] = Operator(
+            _no_variables(_parse_number), _comparing(_parse_number, order)
+        )
+        table["Date" + name] = Operator(
+            _no_variables(_parse_timestamp), _comparing(_parse_timestamp, order)
+        )
     return table
 
 
@@ -280,17 +289,17 @@ class Condition(NamedTuple):
     key: str
     values: tuple[Any, ...]
     quantifier: str = ""
-    lenient: bool = False
+    if_exists: bool = False
 
-    def holds(self, context: Context) -> bool | None:
+    def evaluate(self, context: Context) -> bool | None:
         """Evaluate the condition for a request. Return None if it is undecidable."""
         request_values = context.get(self.key, ())
         if self.operator == "Null":
             return (not request_values) in self.values
         negated = OPERATORS[self.operator].negated
         if not request_values:
-            if self.lenient or self.quantifier:
-                return self.lenient or self.quantifier == "ForAllValues"
+            if self.if_exists or self.quantifier:
+                return self.if_exists or self.quantifier == "ForAllValues"
             return negated
         require_all = self.quantifier == "ForAllValues" or (negated and not self.quantifier)
         return (all_of if require_all else any_of)(
@@ -303,10 +312,10 @@ class Condition(NamedTuple):
             return None
         definition = OPERATORS[self.operator]
         matched = any_of(definition.compare(value, text, context) for value in self.values)
-        return opposite(matched) if definition.negated else matched
+        return negate(matched) if definition.negated else matched
 
 
-def condition(name: str, key: str, values: Sequence[str], *, variables: bool) -> Condition:
+def parse_condition(name: str, key: str, values: Sequence[str], *, variables: bool) -> Condition:
     """Parse one key of a statement's `Condition`, under the operator `name`.
 
     Raises:
@@ -319,7 +328,7 @@ def condition(name: str, key: str, values: Sequence[str], *, variables: bool) ->
     elif quantifier not in {"ForAllValues", "ForAnyValue"}:
         raise KeyError(name)
     if rest == "Null":
-        return Condition(rest, key, tuple(_flag(value) for value in values))
+        return Condition(rest, key, tuple(_parse_bool(value) for value in values))
     base = rest.removesuffix("IfExists")
     parse = OPERATORS[base].parse
     return Condition(
@@ -342,4 +351,4 @@ def request_tag_conditions(encoded_tags: str) -> dict[str, tuple[str, ...]]:
     if not tags:
         return {}
     names = tuple(name for name, _ in tags)
-    return {**of_tags(REQUEST_TAG, tags), "s3:requestobjecttagkeys": names}
+    return {**tag_conditions(REQUEST_TAG, tags), "s3:requestobjecttagkeys": names}

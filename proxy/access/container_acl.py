@@ -19,11 +19,11 @@ DEFAULT_DOMAIN = "default"
 ANY_AUTHENTICATED = "*:*"  # Any caller with a token.
 # Names that look like an ID, a pair or a wildcard never grant access, because they could
 # impersonate another user.
-PLAIN = re.compile(r"(?![0-9a-f]{32}$)[^:*,]+")
+PLAIN_NAME = re.compile(r"(?![0-9a-f]{32}$)[^:*,]+")
 REFERRER_NAMES = frozenset({".r", ".ref", ".referer", ".referrer"})
 
 
-def clean(value: str, *, write: bool) -> str:
+def normalize(value: str, *, write: bool) -> str:
     """Return the canonical form of an ACL header.
 
     Raises:
@@ -40,13 +40,13 @@ def clean(value: str, *, write: bool) -> str:
         elif designator in REFERRER_NAMES:
             if write:
                 raise ValueError(f"Referrers not allowed in write ACL: {item!r}")
-            items.append(".r:" + _clean_host(rest, item))
+            items.append(".r:" + _normalize_host(rest, item))
         else:
             raise ValueError(f"Unknown designator {designator!r} in ACL: {item!r}")
     return ",".join(items)
 
 
-def _clean_host(host: str, item: str) -> str:
+def _normalize_host(host: str, item: str) -> str:
     sign = ""
     if host.startswith("-"):
         sign, host = "-", host[1:].strip()
@@ -76,7 +76,7 @@ def referrer_allowed(referer: str, items: list[str]) -> bool:
     return allowed
 
 
-def has_names(identity: Identity) -> bool:
+def can_match_by_name(identity: Identity) -> bool:
     """Return True if a caller can be granted access by name.
 
     Names are unambiguous only in the default domain.
@@ -110,8 +110,8 @@ def groups_of(identity: Identity, *, named: bool, own: bool) -> frozenset[str]:
         )
     users, projects = {"*", verified.user_id}, {"*", verified.project_id}
     if named:
-        users.update(filter(PLAIN.fullmatch, [verified.user_name]))
-        projects.update(filter(PLAIN.fullmatch, [verified.project_name]))
+        users.update(filter(PLAIN_NAME.fullmatch, [verified.user_name]))
+        projects.update(filter(PLAIN_NAME.fullmatch, [verified.project_name]))
     pairs = {f"{project}:{user}" for project in projects if project for user in users if user}
     return frozenset(pairs.union(verified.roles if own else ()))
 

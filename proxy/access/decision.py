@@ -25,23 +25,23 @@ from urllib.parse import parse_qsl
 
 from core.errors import RingstackError
 from proxy.access import acl, identity_policy, ownership, policy
-from proxy.access.actions import ACTIONS, OBJECT, reads
-from proxy.access.condition import OBJECT_TAG, of_tags
+from proxy.access.actions import ACTIONS, OBJECT, is_read_only
+from proxy.access.condition import OBJECT_TAG, tag_conditions
 from proxy.access.ownership import FOREIGN_ATTRIBUTE
 from proxy.access.policy import Policy
 from proxy.access.principal import Principal, project_of
-from proxy.access.public_access_block import block_of
+from proxy.access.public_access_block import public_access_block_of
 
 TAGS_ATTRIBUTE = "s3:tags"
 POLICY_ACTIONS = frozenset({"s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"})
 # Actions that the object's owner controls. The bucket's owner controls all others.
-OF_OBJECT_OWNER = frozenset(acl.OF_OBJECT) | {
+OBJECT_OWNER_ACTIONS = frozenset(acl.OBJECT_PERMISSIONS) | {
     "s3:GetObjectAttributes",
     "s3:GetObjectTorrent",
     "s3:GetObjectVersionAttributes",
     "s3:GetObjectVersionTorrent",
 }
-OF_UPLOADER = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"})
+INITIATOR_ACTIONS = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"})
 
 
 class AccessRequest(NamedTuple):
@@ -77,7 +77,7 @@ class AccessRequest(NamedTuple):
         return (
             principal.administrator
             or principal.operator
-            or (principal.reader and reads(self.action))
+            or (principal.reader and is_read_only(self.action))
         )
 
 
@@ -110,7 +110,7 @@ def decide(
     An upload with an ACL needs two decisions: `s3:PutObject` with the replaced object, and
     `s3:PutObjectAcl` with the new object's attributes.
     """
-    return _find(request, bucket, object_).decision
+    return _evaluate(request, bucket, object_).decision
 
 
 def needs_object(request: AccessRequest, bucket: Mapping[str, str]) -> bool:
@@ -119,10 +119,10 @@ def needs_object(request: AccessRequest, bucket: Mapping[str, str]) -> bool:
     The object must then be read first. This is never needed for users of the bucket's account,
     unless another account was ever allowed to write or a policy uses tags.
     """
-    return ACTIONS.get(request.action) == OBJECT and not _find(request, bucket, None).conclusive
+    return ACTIONS.get(request.action) == OBJECT and not _evaluate(request, bucket, None).conclusive
 
 
-def _find(
+def _evaluate(
     request: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
     action = request.action
@@ -150,7 +150,7 @@ def _by_identity(
     """Evaluate the principal's identity policies, then the bucket's rules."""
     context = _context(request, object_)
     result = identity_policy.evaluate(
-        request.principal, request.action, _target(request), context
+        request.principal, request.action, _resource_name(request), context
     )
     if result.denying:
         text = f"{result.denying} of the caller's identity policies denies it"
@@ -180,7 +180,7 @@ def _by_bucket(
     )
 
 
-def _target(request: AccessRequest) -> str:
+def _resource_name(request: AccessRequest) -> str:
     """Return the resource name that follows `arn:aws:s3:::`."""
     is_object_action = ACTIONS[request.action] == OBJECT
     return f"{request.bucket}/{request.key}" if is_object_action else request.bucket
@@ -203,7 +203,7 @@ def _by_policy(
 ) -> _Finding:
     """Evaluate a bucket policy, checking explicit denies first."""
     context = _context(request, object_)
-    target = _target(request)
+    target = _resource_name(request)
     denying = bucket_policy.denying(request.principal, request.action, target, context)
     if denying is not None and not _can_manage_policy(request):
         return _Finding(
@@ -214,7 +214,7 @@ def _by_policy(
     )
     if (
         not request.owns_bucket
-        and block_of(bucket).restrict_buckets
+        and public_access_block_of(bucket).restrict_buckets
         and policy.is_public(bucket_policy)
     ):
         text = (
@@ -236,19 +236,23 @@ def _by_owner_or_grant(
     `allowing` is the label of the policy statement that allows the request, if any.
     """
     action, principal = request.action, request.principal
-    object_owner_decides = action in OF_OBJECT_OWNER and not principal.administrator
+    object_owner_decides = action in OBJECT_OWNER_ACTIONS and not principal.administrator
     foreign = (
         object_owner_decides
         and object_ is not None
         and ownership.owner_of(bucket, request.owner, object_) != request.owner
     )
     if not foreign:
-        conclusive = not (object_owner_decides and FOREIGN_ATTRIBUTE in bucket and ownership.has_acls(bucket))
+        conclusive = not (
+            object_owner_decides and FOREIGN_ATTRIBUTE in bucket and ownership.has_acls(bucket)
+        )
         if request.owns_bucket and request.by_role:
-            return _Finding(AccessDecision(True, "the caller's account owns the bucket"), conclusive)
+            return _Finding(
+                AccessDecision(True, "the caller's account owns the bucket"), conclusive
+            )
         if allowing is not None:
             return _Finding(AccessDecision(True, f"{allowing} of the policy allows it"), conclusive)
-    if action in OF_UPLOADER:
+    if action in INITIATOR_ACTIONS:
         return _by_initiator(request, object_)
     if not ownership.has_acls(bucket):
         return _Finding(AccessDecision(False, "no statement of the policy allows it"))
@@ -280,48 +284,52 @@ def _by_grant(
         and bool(principal.account)
         and ownership.owner_of(bucket, request.owner, object_) == principal.account
     )
-    if owns_object and action in OF_OBJECT_OWNER:
+    if owns_object and action in OBJECT_OWNER_ACTIONS:
         return _Finding(
             AccessDecision(True, "the caller's account owns the object"), conclusive=False
         )
-    ignore_public = block_of(bucket).ignore_acls
-    if action in acl.OF_OBJECT:
-        grants = acl.decoded((object_ or {}).get(acl.ATTRIBUTE, ""))
-        grant = _grant(request, grants, acl.OF_OBJECT[action], ignore_public=ignore_public)
+    ignore_public = public_access_block_of(bucket).ignore_acls
+    if action in acl.OBJECT_PERMISSIONS:
+        grants = acl.decode((object_ or {}).get(acl.ATTRIBUTE, ""))
+        grant = _find_grant(
+            request, grants, acl.OBJECT_PERMISSIONS[action], ignore_public=ignore_public
+        )
         no_grant_can_apply = principal.anonymous and ignore_public
-        return _granted(grant, "object", settled=no_grant_can_apply)
-    if action not in acl.OF_BUCKET:
-        return _granted(None, "bucket", settled=action not in OF_OBJECT_OWNER)
-    grants = acl.decoded(bucket.get(acl.ATTRIBUTE, ""))
-    grant = _grant(request, grants, acl.OF_BUCKET[action], ignore_public=ignore_public)
+        return _grant_finding(grant, "object", settled=no_grant_can_apply)
+    if action not in acl.BUCKET_PERMISSIONS:
+        return _grant_finding(None, "bucket", settled=action not in OBJECT_OWNER_ACTIONS)
+    grants = acl.decode(bucket.get(acl.ATTRIBUTE, ""))
+    grant = _find_grant(
+        request, grants, acl.BUCKET_PERMISSIONS[action], ignore_public=ignore_public
+    )
     if grant is None or ACTIONS[action] != OBJECT:
-        return _granted(grant, "bucket", settled=True)
+        return _grant_finding(grant, "bucket", settled=True)
     # WRITE allows creating objects. Only their owners may change existing objects.
     if owns_object or (object_ is None and action == "s3:PutObject"):
-        return _granted(grant, "bucket", settled=False)
+        return _grant_finding(grant, "bucket", settled=False)
     text = "a write grant on the bucket covers new objects and objects that the caller owns"
     return _Finding(AccessDecision(False, text), conclusive=False)
 
 
-def _grant(
+def _find_grant(
     request: AccessRequest, grants: acl.Grants, permission: str, *, ignore_public: bool
 ) -> acl.Grant | None:
     for grant in acl.without_public(grants) if ignore_public else grants:
-        if grant.includes(permission) and grant.reaches(
+        if grant.includes(permission) and grant.applies_to(
             request.principal, by_role=request.by_role
         ):
             return grant
     return None
 
 
-def _granted(grant: acl.Grant | None, resource_type: str, *, settled: bool) -> _Finding:
+def _grant_finding(grant: acl.Grant | None, resource_type: str, *, settled: bool) -> _Finding:
     if grant is None:
         return _Finding(AccessDecision(False, "no statement and no grant allows it"), settled)
     text = f"the {resource_type}'s access control list grants {grant.permission} to {grant.grantee}"
     return _Finding(AccessDecision(True, text), settled)
 
 
-def context_of(principal: Principal) -> dict[str, Sequence[str]]:
+def principal_context(principal: Principal) -> dict[str, Sequence[str]]:
     """Return the condition values that describe a principal."""
     name = "" if principal.role else principal.user
     if principal.policies is not None:
@@ -342,10 +350,10 @@ def _context(
     Values that describe the caller and the object are never taken from the request.
     """
     principal = request.principal
-    context = {**request.context, **context_of(principal)}
+    context = {**request.context, **principal_context(principal)}
     names = (project_of(request.owner), request.owner_number)
     context["s3:resourceaccount"] = tuple(filter(None, names))
     tags = (object_ or {}).get(TAGS_ATTRIBUTE)
     if tags:
-        context.update(of_tags(OBJECT_TAG, parse_qsl(tags, keep_blank_values=True)))
+        context.update(tag_conditions(OBJECT_TAG, parse_qsl(tags, keep_blank_values=True)))
     return context

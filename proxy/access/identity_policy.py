@@ -20,7 +20,7 @@ CHARS_MAX = 128 * KIB
 
 
 @lru_cache(maxsize=256)
-def joined(texts: tuple[str, ...]) -> Policy:
+def combine_policies(texts: tuple[str, ...]) -> Policy:
     """Parse a principal's policies and combine them into one.
 
     Raises:
@@ -62,7 +62,7 @@ def evaluate(
     assert principal.policies is not None
     permitted, reads_tags = True, False
     for texts in principal.policies:
-        policy = joined(texts)
+        policy = combine_policies(texts)
         reads_tags |= policy.reads_tags(action)
         denying = policy.denying(principal, action, resource, context)
         if denying is not None:
@@ -79,15 +79,17 @@ def may_assume(
 ) -> bool:
     """Return True if a principal may assume the role with ARN `role`.
 
-    `owner` is the role's account, and `trust_policy` is its trust policy. Within the same account, being
-    named in the trust policy is sufficient. A principal trusted only through its account, or from
-    another account, also needs its own permission. Users with a Keystone operator role have that
-    permission.
+    `owner` is the role's account, and `trust_policy` is its trust policy. Within the same account,
+    being named in the trust policy is sufficient. A principal trusted only through its account, or
+    from another account, also needs its own permission. Users with a Keystone operator role have
+    that permission.
     """
     permitted = principal.operator
     if principal.policies is not None:
         identity_result = evaluate(principal, ASSUME_ROLE, role, context)
-        if identity_result.denying or (len(principal.policies) > 1 and not identity_result.permitted):
+        if identity_result.denying or (
+            len(principal.policies) > 1 and not identity_result.permitted
+        ):
             # A session with a session policy is limited to the actions that this policy allows.
             return False
         permitted = identity_result.permitted

@@ -49,7 +49,7 @@ def initiator_of(owner: str, upload: Mapping[str, str]) -> str:
     return upload.get(INITIATOR_ATTRIBUTE) or upload.get(OWNER_ATTRIBUTE, owner)
 
 
-def owner_of_new(
+def owner_of_new_object(
     principal: Principal, bucket: Mapping[str, str], owner: str, *, full_control: bool = False
 ) -> str:
     """Return the account that will own an object written to a bucket of `owner`.

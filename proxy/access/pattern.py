@@ -18,10 +18,10 @@ RESOLVED_CHARS_MAX = 32_768
 _WILDCARDS = str.maketrans({"*": ANY, "?": ONE})
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _VARIABLE = re.compile(r"\$\{([^{}]*)\}")
-_DEFAULT = re.compile(r"\s*([^\s,']+)\s*(?:,\s*'([^']*)'\s*)?\Z")
+_KEY_AND_DEFAULT = re.compile(r"\s*([^\s,']+)\s*(?:,\s*'([^']*)'\s*)?\Z")
 _SPECIAL = {"*": "*", "?": "?", "$": "$"}
 # Keys whose multiple values are all equivalent.
-_SYNONYMS = frozenset({"aws:principalaccount", "aws:principalarn"})
+_EQUIVALENT_VALUE_KEYS = frozenset({"aws:principalaccount", "aws:principalarn"})
 
 Context = Mapping[str, Sequence[str]]
 
@@ -50,7 +50,9 @@ class Template(NamedTuple):
         """
         if len(self.parts) == 1 and isinstance(self.parts[0], str):
             return self.parts[0]
-        filled = [part if isinstance(part, str) else _value(part, context) for part in self.parts]
+        filled = [
+            part if isinstance(part, str) else _variable_value(part, context) for part in self.parts
+        ]
         texts = [text for text in filled if text is not None]
         is_valid = len(texts) == len(filled) and sum(map(len, texts)) <= RESOLVED_CHARS_MAX
         return "".join(texts) if is_valid else None
@@ -66,16 +68,16 @@ class Template(NamedTuple):
         return "".join(part if isinstance(part, str) else ANY for part in self.parts)
 
 
-def _value(variable: Variable, context: Context) -> str | None:
+def _variable_value(variable: Variable, context: Context) -> str | None:
     values = context.get(variable.key, ())
     if not values:
         return variable.default
     text = values[0]
-    single = len(values) == 1 or variable.key in _SYNONYMS
+    single = len(values) == 1 or variable.key in _EQUIVALENT_VALUE_KEYS
     return text if single and (text.isascii() or not _SURROGATE.search(text)) else None
 
 
-def template(text: str, *, wild: bool, variables: bool) -> Template:
+def parse_template(text: str, *, wild: bool, variables: bool) -> Template:
     """Parse a policy string, optionally with wildcards (`wild`) and `variables`.
 
     Raises:
@@ -91,7 +93,7 @@ def template(text: str, *, wild: bool, variables: bool) -> Template:
         if name in _SPECIAL:
             literal += _SPECIAL[name]
             continue
-        variable_match = _DEFAULT.match(name)
+        variable_match = _KEY_AND_DEFAULT.match(name)
         if variable_match is None:
             raise ValueError(match[0])
         if literal:
@@ -140,9 +142,9 @@ def _accepts(pattern: str, text: str) -> bool:
     return _Automaton.of(pattern).accepts(text)
 
 
-def continues(pattern: str, prefix: str) -> bool:
+def can_extend_to_match(pattern: str, prefix: str) -> bool:
     """Return True if a longer string that starts with `prefix` can match."""
-    return _Automaton.of(pattern).continues(prefix)
+    return _Automaton.of(pattern).can_extend_to_match(prefix)
 
 
 class _Automaton(NamedTuple):
@@ -176,7 +178,7 @@ class _Automaton(NamedTuple):
         """Return True if the whole string matches."""
         return bool(self._read(text) >> self.length & 1)
 
-    def continues(self, prefix: str) -> bool:
+    def can_extend_to_match(self, prefix: str) -> bool:
         """Return True if a longer string that starts with `prefix` can match."""
         states = self._read(prefix)
         final_state = 1 << self.length

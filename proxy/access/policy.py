@@ -27,9 +27,16 @@ from core.auth.identity_wire import PrincipalName
 from core.errors import Refused
 from core.limits import KIB
 from proxy.access import condition
-from proxy.access.actions import BUCKET, NAMED, OBJECT, ROLE, SERVICE, actions_like
+from proxy.access.actions import ALL_ACTIONS, BUCKET, OBJECT, ROLE, SERVICE, matching_actions
 from proxy.access.condition import Condition
-from proxy.access.pattern import ONE, Context, Template, continues, matches, template
+from proxy.access.pattern import (
+    ONE,
+    Context,
+    Template,
+    can_extend_to_match,
+    matches,
+    parse_template,
+)
 from proxy.access.principal import Principal, PrincipalIds, project_of
 from proxy.access.statement import Principals, Statement
 
@@ -40,7 +47,7 @@ POLICY_BYTES_MAX = 20 * KIB
 # Limit for patterns with `?`. They are slow, and one request may evaluate all of them.
 SINGLE_WILDCARDS_MAX = 20
 VERSIONS = ("2008-10-17", "2012-10-17")
-ARN_OF_BUCKETS = "arn:aws:s3:::"
+S3_ARN_PREFIX = "arn:aws:s3:::"
 _FIXED_KEYS = frozenset(
     {
         "aws:principalaccount", "aws:principalarn", "aws:userid",
@@ -148,13 +155,13 @@ def is_public(policy: Policy) -> bool:
     return any(
         statement.allows
         and (statement.principals.wildcard or statement.principals.federated)
-        and not any(map(_narrows, statement.conditions))
+        and not any(map(_restricts_principals, statement.conditions))
         for statement in policy.statements
     )
 
 
-def _narrows(clause: Condition) -> bool:
-    if clause.lenient or clause.quantifier == "ForAllValues":
+def _restricts_principals(clause: Condition) -> bool:
+    if clause.if_exists or clause.quantifier == "ForAllValues":
         return False  # The condition also holds when the request has no value.
     if clause.operator == "IpAddress":
         return clause.key == "aws:sourceip" and not any(map(_is_broad, clause.values))
@@ -228,7 +235,7 @@ def parse_trust(text: str, principal_ids_json: str = "{}") -> Policy:
 def _parse(text: str, subject: _Subject) -> Policy:
     if len(text.encode("utf-8", "replace")) > POLICY_BYTES_MAX:
         raise malformed("Policy exceeds the maximum allowed document size.")
-    document = _json(text)
+    document = _parse_json(text)
     _check_fields(document, _FIELDS)
     version = document.get("Version", VERSIONS[0])
     if version not in VERSIONS:
@@ -242,7 +249,7 @@ def _parse(text: str, subject: _Subject) -> Policy:
     variables = version == VERSIONS[1]
     policy = Policy(
         tuple(
-            _statement(raw_statement, number, subject, variables=variables)
+            _parse_statement(raw_statement, number, subject, variables=variables)
             for number, raw_statement in enumerate(statements, 1)
         )
     )
@@ -250,10 +257,10 @@ def _parse(text: str, subject: _Subject) -> Policy:
     return policy
 
 
-def _json(text: str) -> dict[str, Any]:
+def _parse_json(text: str) -> dict[str, Any]:
     try:
         msgspec.json.decode(text)  # This is the stricter of the two parsers.
-        document = json.loads(text, object_pairs_hook=_unique)
+        document = json.loads(text, object_pairs_hook=_reject_duplicate_keys)
     except (ValueError, RecursionError):
         document = None
     if not isinstance(document, dict):
@@ -261,7 +268,7 @@ def _json(text: str) -> dict[str, Any]:
     return document
 
 
-def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     """Build a JSON object and reject duplicate names, which could be read two ways."""
     result = dict(pairs)
     if len(result) < len(pairs):
@@ -282,7 +289,9 @@ def _check_fields(document: Mapping[str, Any], allowed_fields: frozenset[str]) -
             raise malformed(f"Unknown field {_excerpt(name)}")
 
 
-def _statement(raw_statement: Any, number: int, subject: _Subject, *, variables: bool) -> Statement:
+def _parse_statement(
+    raw_statement: Any, number: int, subject: _Subject, *, variables: bool
+) -> Statement:
     if not isinstance(raw_statement, dict):
         raise malformed("Statement must be an object or a list of objects.")
     _check_fields(raw_statement, _STATEMENT_FIELDS)
@@ -306,19 +315,21 @@ def _statement(raw_statement: Any, number: int, subject: _Subject, *, variables:
         raw_statement, "Resource", "*" if not subject.has_resource else None
     )
     patterns = tuple(
-        _resource(resource_text, subject, variables=variables)
-        for resource_text in _texts(resources, "Resource")
+        _parse_resource(resource_text, subject, variables=variables)
+        for resource_text in _string_list(resources, "Resource")
     )
-    resource_types = {BUCKET, OBJECT} if not_resources and subject.bucket else _kinds(patterns, subject)
+    resource_types = (
+        {BUCKET, OBJECT} if not_resources and subject.bucket else _resource_types(patterns, subject)
+    )
     statement = Statement(
         f'statement {number} ("{name}")' if name else f"statement {number}",
         effect == "Allow",
-        _principals(principals, subject.principal_ids),
+        _parse_principals(principals, subject.principal_ids),
         not_principals,
-        _actions(_texts(action_names, "Action"), resource_types, but=not_actions),
+        _parse_actions(_string_list(action_names, "Action"), resource_types, but=not_actions),
         patterns,
         not_resources,
-        _conditions(raw_statement.get("Condition", {}), variables=variables),
+        _parse_conditions(raw_statement.get("Condition", {}), variables=variables),
     )
     uses_tags = any(key.startswith(condition.OBJECT_TAG) for key in statement.condition_keys())
     return statement._replace(uses_object_tags=uses_tags)
@@ -347,14 +358,14 @@ def _element_or_negation(
     )
 
 
-def _texts(value: Any, name: str) -> list[str]:
+def _string_list(value: Any, name: str) -> list[str]:
     values = value if isinstance(value, list) else [value]
     if not values or not all(isinstance(item, str) and item for item in values):
         raise malformed(f"Policy has invalid {name.lower()}")
     return values
 
 
-def _principals(value: Any, resolved_names: PrincipalIds) -> Principals:
+def _parse_principals(value: Any, resolved_names: PrincipalIds) -> Principals:
     if value == "*":
         return Principals(wildcard=True)
     if not isinstance(value, dict) or not value:
@@ -365,7 +376,7 @@ def _principals(value: Any, resolved_names: PrincipalIds) -> Principals:
     for kind, entries in value.items():
         if kind not in _PRINCIPAL_TYPES:
             raise malformed(f"Invalid principal in policy: {_excerpt(kind)}")
-        for text in _texts(entries, "Principal"):
+        for text in _string_list(entries, "Principal"):
             if text != "*" and ("*" in text or "?" in text):
                 raise malformed(f"Invalid principal in policy: {_excerpt(text)}")
             match = _PRINCIPAL_ARN.match(text)
@@ -402,7 +413,7 @@ def principals_in(text: str) -> tuple[PrincipalName, ...]:
         for statement in (element_value if isinstance(element_value, list) else [element_value])
         for element in (statement.get("Principal"), statement.get("NotPrincipal"))
         if isinstance(element, dict) and "AWS" in element
-        for principal_text in _texts(element["AWS"], "Principal")
+        for principal_text in _string_list(element["AWS"], "Principal")
         if principal_text != "*"
     )
     return tuple(map(_name_of, unique_names))
@@ -439,26 +450,26 @@ def resolve_principal_ids(
     }
 
 
-def _resource(text: str, subject: _Subject, *, variables: bool) -> Template:
+def _parse_resource(text: str, subject: _Subject, *, variables: bool) -> Template:
     """Parse a resource pattern that follows `arn:aws:s3:::`.
 
     It must be able to match the bucket or its objects. Identity policies may also name a role ARN.
     """
-    path = text.removeprefix(ARN_OF_BUCKETS)
+    path = text.removeprefix(S3_ARN_PREFIX)
     is_role = not subject.bucket and _ROLE_ARN.match(text) is not None
     if path == text and text != "*" and not is_role:
         raise malformed(f"Policy has invalid resource: {_excerpt(text)}")
     try:
-        pattern = template(path, wild=True, variables=variables)
+        pattern = parse_template(path, wild=True, variables=variables)
     except ValueError:
         raise malformed(f"Policy has invalid resource: {_excerpt(text)}") from None
     _check_variables(pattern)
-    if not _kinds([pattern], subject):
+    if not _resource_types([pattern], subject):
         raise malformed(f"Policy has invalid resource: {_excerpt(text)}")
     return pattern
 
 
-def _kinds(patterns: Sequence[Template], subject: _Subject) -> set[str]:
+def _resource_types(patterns: Sequence[Template], subject: _Subject) -> set[str]:
     """Return the resource types that the patterns can match.
 
     Identity policies are not restricted, because they cover many resources.
@@ -468,27 +479,27 @@ def _kinds(patterns: Sequence[Template], subject: _Subject) -> set[str]:
         return {SERVICE, BUCKET, OBJECT, ROLE} if subject.has_resource else {ROLE}
     tests: dict[str, Callable[[str], bool]] = {
         BUCKET: lambda pattern: matches(pattern, bucket),
-        OBJECT: lambda pattern: continues(pattern, bucket + "/"),
+        OBJECT: lambda pattern: can_extend_to_match(pattern, bucket + "/"),
     }
     return {
         kind for kind, test in tests.items() if any(test(pattern.widest) for pattern in patterns)
     }
 
 
-def _actions(names: Sequence[str], resource_types: set[str], *, but: bool) -> frozenset[str]:
+def _parse_actions(names: Sequence[str], resource_types: set[str], *, but: bool) -> frozenset[str]:
     matched_actions: frozenset[str] = frozenset()
     for name in names:
-        matching = actions_like(name)
+        matching = matching_actions(name)
         if not matching:
             raise malformed(f"Policy has invalid action: {_excerpt(name)}")
-        if not (but or any(NAMED[action] in resource_types for action in matching)):
+        if not (but or any(ALL_ACTIONS[action] in resource_types for action in matching)):
             text = f"Action does not apply to any resource(s) in statement: {_excerpt(name)}"
             raise malformed(text)
         matched_actions |= matching
-    return frozenset(NAMED) - matched_actions if but else matched_actions
+    return frozenset(ALL_ACTIONS) - matched_actions if but else matched_actions
 
 
-def _conditions(element: Any, *, variables: bool) -> tuple[Condition, ...]:
+def _parse_conditions(element: Any, *, variables: bool) -> tuple[Condition, ...]:
     if not isinstance(element, dict):
         raise malformed("Condition must be an object.")
     result = []
@@ -501,7 +512,7 @@ def _conditions(element: Any, *, variables: bool) -> tuple[Condition, ...]:
                 raise malformed(f"Policy has an invalid condition key: {_excerpt(key)}")
             texts = [_scalar(item, key) for item in (value if isinstance(value, list) else [value])]
             try:
-                clause = condition.condition(name, lower, texts, variables=variables)
+                clause = condition.parse_condition(name, lower, texts, variables=variables)
             except KeyError:
                 raise malformed(f"Invalid Condition type: {_excerpt(name)}") from None
             except ValueError:

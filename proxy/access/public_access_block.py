@@ -11,7 +11,7 @@ from typing import NamedTuple
 ATTRIBUTE = "s3:public-access-block"
 
 
-class PublicBlock(NamedTuple):
+class PublicAccessBlock(NamedTuple):
     """The four settings, in the order of Amazon's configuration document."""
 
     block_acls: bool = False  # Reject requests that set a public ACL.
@@ -24,15 +24,15 @@ class PublicBlock(NamedTuple):
         return "".join("1" if enabled else "0" for enabled in self)
 
 
-OFF = PublicBlock()
-ALL = PublicBlock(block_acls=True, ignore_acls=True, block_policy=True, restrict_buckets=True)
+OFF = PublicAccessBlock()
+ALL = PublicAccessBlock(block_acls=True, ignore_acls=True, block_policy=True, restrict_buckets=True)
 
 
-def block_of(bucket: Mapping[str, str]) -> PublicBlock:
+def public_access_block_of(bucket: Mapping[str, str]) -> PublicAccessBlock:
     """Return a bucket's settings. If the attribute is unreadable, all are enabled."""
     text = bucket.get(ATTRIBUTE)
     if text is None:
         return OFF
     if len(text) != len(OFF) or text.strip("01"):
         return ALL
-    return PublicBlock(*(digit == "1" for digit in text))
+    return PublicAccessBlock(*(digit == "1" for digit in text))

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from proxy.access.condition import Condition, all_of, any_of, opposite
+from proxy.access.condition import Condition, all_of, any_of, negate
 from proxy.access.pattern import Context, Template, matches
 from proxy.access.principal import Principal, canonical_id, project_of
 
@@ -103,14 +103,16 @@ class Statement(NamedTuple):
         """
         if action not in self.actions:
             return False
-        matched = any_of(self._names(pattern, resource, context) for pattern in self.resources)
+        matched = any_of(
+            self._matches_resource(pattern, resource, context) for pattern in self.resources
+        )
         if self.not_resources:
-            matched = opposite(matched)
+            matched = negate(matched)
         if matched is False:
             return False
-        return all_of((matched, all_of(clause.holds(context) for clause in self.conditions)))
+        return all_of((matched, all_of(clause.evaluate(context) for clause in self.conditions)))
 
-    def _names(self, template: Template, resource: str, context: Context) -> bool | None:
+    def _matches_resource(self, template: Template, resource: str, context: Context) -> bool | None:
         """Match one resource pattern.
 
         An unresolved variable matches nothing in `Resource` and is undecidable in `NotResource`.

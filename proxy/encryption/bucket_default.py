@@ -8,7 +8,7 @@ from functools import lru_cache
 import msgspec
 
 from core.errors import Corrupt
-from proxy.encryption.envelope import AES256, Method, name_of
+from proxy.encryption.envelope import AES256, Method, kms_key_name
 
 ATTRIBUTE = "s3:encryption"
 
@@ -31,23 +31,23 @@ class BucketEncryption(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def method(self) -> Method:
         """The encryption method for new objects."""
-        return Method(self.algorithm, name_of(self.key_id), bucket_key=self.bucket_key)
+        return Method(self.algorithm, kms_key_name(self.key_id), bucket_key=self.bucket_key)
 
 
 _decode = msgspec.json.Decoder(BucketEncryption).decode
 
 
-def default_of(attributes: Mapping[str, str]) -> BucketEncryption | None:
+def default_encryption_of(attributes: Mapping[str, str]) -> BucketEncryption | None:
     """Return a container's default encryption, or None if it has none.
 
     Raise Corrupt if the attribute is unreadable.
     """
     text = attributes.get(ATTRIBUTE)
-    return None if text is None else _decoded(text)
+    return None if text is None else _decode_cached(text)
 
 
 @lru_cache(maxsize=1024)
-def _decoded(text: str) -> BucketEncryption:
+def _decode_cached(text: str) -> BucketEncryption:
     try:
         return _decode(text)
     except msgspec.MsgspecError:

@@ -41,7 +41,7 @@ def ciphertext_size(size: int) -> int:
     return size + TAG_BYTES * -(-size // CHUNK_BYTES)
 
 
-class Body(NamedTuple):
+class ChunkSequence(NamedTuple):
     """One encrypted sequence: its salt and its plaintext `size` in bytes."""
 
     salt: bytes
@@ -63,11 +63,11 @@ class Layout(msgspec.Struct, array_like=True, frozen=True):
         return sum(size * count for size, count in self.runs)
 
     @property
-    def sealed_size(self) -> int:
+    def stored_size(self) -> int:
         """Stored size in bytes."""
         return sum(ciphertext_size(size) * count for size, count in self.runs)
 
-    def bodies(self, start: int, end: int) -> Iterator[tuple[Body, int, int]]:
+    def sequences(self, start: int, end: int) -> Iterator[tuple[ChunkSequence, int, int]]:
         """Yield the bodies that overlap the plaintext range from `start` to `end`.
 
         Each item is (body, plaintext offset, stored offset). Ten thousand parts of equal size cost
@@ -80,14 +80,18 @@ class Layout(msgspec.Struct, array_like=True, frozen=True):
                 high = min(count, -(-(end - plain_offset) // size))
                 for index in range(low, high):
                     at = (number + index) * SALT_BYTES
-                    body = Body(self.salts[at : at + SALT_BYTES], size)
-                    yield body, plain_offset + index * size, stored_offset + index * ciphertext_size(size)
+                    body = ChunkSequence(self.salts[at : at + SALT_BYTES], size)
+                    yield (
+                        body,
+                        plain_offset + index * size,
+                        stored_offset + index * ciphertext_size(size),
+                    )
             number += count
             plain_offset += size * count
             stored_offset += ciphertext_size(size) * count
 
 
-def layout_of(sequences: Sequence[Body]) -> Layout:
+def layout_of(sequences: Sequence[ChunkSequence]) -> Layout:
     """Return the layout of the given sequences."""
     groups = itertools.groupby(sequence.size for sequence in sequences)
     runs = tuple((size, sum(1 for _ in group)) for size, group in groups)
@@ -100,22 +104,22 @@ class ChunkEncryptor:
     def __init__(self, data_key: bytes, salt: bytes) -> None:
         assert len(salt) == SALT_BYTES
         self._cipher = derive_cipher(data_key, _DOMAIN, salt)
-        self._rest = b""
+        self._pending = b""
         self._count = 0
 
     def feed(self, data: bytes) -> bytes:
         """Add plaintext and return the ciphertext of all complete chunks."""
-        data = self._rest + data if self._rest else data
+        data = self._pending + data if self._pending else data
         complete_bytes = len(data) - len(data) % CHUNK_BYTES
-        self._rest = data[complete_bytes:]
-        return self._sealed(memoryview(data)[:complete_bytes])
+        self._pending = data[complete_bytes:]
+        return self._encrypt(memoryview(data)[:complete_bytes])
 
     def finish(self) -> bytes:
         """Return the ciphertext of the final partial chunk, if any."""
-        rest, self._rest = self._rest, b""
-        return self._sealed(memoryview(rest))
+        rest, self._pending = self._pending, b""
+        return self._encrypt(memoryview(rest))
 
-    def _sealed(self, data: memoryview) -> bytes:
+    def _encrypt(self, data: memoryview) -> bytes:
         chunks = []
         for start in range(0, len(data), CHUNK_BYTES):
             nonce = self._count.to_bytes(NONCE_BYTES, "big")
@@ -124,7 +128,7 @@ class ChunkEncryptor:
         return b"".join(chunks)
 
 
-class Piece(NamedTuple):
+class ChunkRead(NamedTuple):
     """One chunk to read: `length` stored bytes, for plaintext range [start, end)."""
 
     cipher: AESGCM
@@ -145,35 +149,37 @@ class Piece(NamedTuple):
         return plain if self.end - self.start == len(plain) else plain[self.start : self.end]
 
 
-class Plan(NamedTuple):
+class ReadPlan(NamedTuple):
     """A range read: `length` stored bytes from `start`, and the chunks in them."""
 
     start: int
     length: int
-    pieces: Iterator[Piece]
+    pieces: Iterator[ChunkRead]
 
 
-def plan(layout: Layout, data_key: bytes, start: int, length: int) -> Plan:
+def plan_read(layout: Layout, data_key: bytes, start: int, length: int) -> ReadPlan:
     """Return the read plan for plaintext bytes [start, start+length)."""
     first = last = 0
-    body_ranges: list[tuple[Body, int, int]] = []
-    for body, plain_offset, stored_offset in layout.bodies(start, start + length):
+    body_ranges: list[tuple[ChunkSequence, int, int]] = []
+    for body, plain_offset, stored_offset in layout.sequences(start, start + length):
         low, high = max(start - plain_offset, 0), min(start + length - plain_offset, body.size)
         end = -(-high // CHUNK_BYTES) * CHUNK_BYTES
         if not body_ranges:
             first = stored_offset + ciphertext_size(low // CHUNK_BYTES * CHUNK_BYTES)
         last = stored_offset + ciphertext_size(min(end, body.size))
         body_ranges.append((body, low, high))
-    return Plan(first, last - first, _pieces(data_key, body_ranges))
+    return ReadPlan(first, last - first, _chunk_reads(data_key, body_ranges))
 
 
-def _pieces(data_key: bytes, body_ranges: Sequence[tuple[Body, int, int]]) -> Iterator[Piece]:
+def _chunk_reads(
+    data_key: bytes, body_ranges: Sequence[tuple[ChunkSequence, int, int]]
+) -> Iterator[ChunkRead]:
     for body, low, high in body_ranges:
         cipher = derive_cipher(data_key, _DOMAIN, body.salt)
         for number in range(low // CHUNK_BYTES, -(-high // CHUNK_BYTES)):
             plain_offset = number * CHUNK_BYTES
             size = min(CHUNK_BYTES, body.size - plain_offset)
-            yield Piece(
+            yield ChunkRead(
                 cipher,
                 number,
                 size + TAG_BYTES,

@@ -9,7 +9,7 @@ import msgspec
 from core.errors import Corrupt
 from proxy.encryption import chunks
 from proxy.encryption.chunks import (
-    Piece,
+    ChunkRead,
 )
 from proxy.encryption.envelope import (
     DataKey,
@@ -39,8 +39,10 @@ async def decrypt_range(
     key = await load_key()
     if length <= 0:
         return
-    plan = chunks.plan(object_envelope.layout, key.key, start, length)
-    stored = store.read(with_ciphertext_size(stored_object, object_envelope), plan.start, plan.length)
+    plan = chunks.plan_read(object_envelope.layout, key.key, start, length)
+    stored = store.read(
+        with_ciphertext_size(stored_object, object_envelope), plan.start, plan.length
+    )
     try:
         # Batch the chunks, because each yielded piece has a cost.
         rest, ready = memoryview(b""), list[bytes]()
@@ -65,7 +67,7 @@ async def decrypt_range(
             await close()
 
 
-def decrypt_all(pieces: Iterator[Piece], stored: bytes) -> Iterator[bytes]:
+def decrypt_all(pieces: Iterator[ChunkRead], stored: bytes) -> Iterator[bytes]:
     """Decrypt the consecutive chunks of a body that is in memory."""
     offset = 0
     for piece in pieces:
@@ -73,7 +75,11 @@ def decrypt_all(pieces: Iterator[Piece], stored: bytes) -> Iterator[bytes]:
         offset += piece.length
 
 
-def with_ciphertext_size(stored_object: StoredObject, object_envelope: EncryptionEnvelope) -> StoredObject:
+def with_ciphertext_size(
+    stored_object: StoredObject, object_envelope: EncryptionEnvelope
+) -> StoredObject:
     """Return the object with the ciphertext size that the underlying store uses."""
-    record = msgspec.structs.replace(stored_object.record, body_size=object_envelope.layout.sealed_size)
+    record = msgspec.structs.replace(
+        stored_object.record, body_size=object_envelope.layout.stored_size
+    )
     return stored_object._replace(record=record)

@@ -7,7 +7,7 @@ import msgspec
 from core.env import Env
 from core.errors import Corrupt
 from proxy.encryption import envelope
-from proxy.encryption.chunks import SALT_BYTES, Body
+from proxy.encryption.chunks import SALT_BYTES, ChunkSequence
 from proxy.encryption.envelope import (
     EncryptionEnvelope,
     Method,
@@ -19,7 +19,7 @@ from store.record import (
     PartMark,
 )
 
-NUMBER_BYTES = 2  # Size of the part number at the start of a part's salt.
+PART_NUMBER_BYTES = 2  # Size of the part number at the start of a part's salt.
 
 
 def encrypted_draft(
@@ -86,12 +86,12 @@ def view_independent_fields(record: ObjectRecord) -> tuple[object, ...]:
     return record.modified_us, record.content_type, record.expires_s, visible
 
 
-def part_body(record: ObjectRecord, mark: PartMark) -> Body:
+def part_sequence(record: ObjectRecord, mark: PartMark) -> ChunkSequence:
     """Return a part's layout entry. Raise Corrupt if its salt has another part number."""
-    salt = bytes.fromhex(record.attributes.get(envelope.PART, ""))
-    if int.from_bytes(salt[:NUMBER_BYTES], "big") != mark.number or len(salt) != SALT_BYTES:
+    salt = bytes.fromhex(record.attributes.get(envelope.PART_SALT_ATTRIBUTE, ""))
+    if int.from_bytes(salt[:PART_NUMBER_BYTES], "big") != mark.number or len(salt) != SALT_BYTES:
         raise Corrupt(
             "BadPart",
             f"part {mark.number} of an upload does not match the part uploaded with that number",
         )
-    return Body(salt, record.size)
+    return ChunkSequence(salt, record.size)

@@ -8,7 +8,7 @@ from functools import partial
 
 from core.env import Env
 from core.limits import KIB, MIB
-from proxy.encryption.chunks import Body, ChunkEncryptor, Layout, layout_of
+from proxy.encryption.chunks import ChunkEncryptor, ChunkSequence, Layout, layout_of
 from proxy.encryption.envelope import DataKey
 from store.record import BodyDigest
 
@@ -23,7 +23,7 @@ class EncryptingStream:
         self._env = env
         self._data_key = data_key
         self._salt = salt
-        self._sealer = ChunkEncryptor(data_key, salt)
+        self._encryptor = ChunkEncryptor(data_key, salt)
         self._md5 = hashlib.md5(usedforsecurity=False)
         self._size = 0
 
@@ -40,7 +40,7 @@ class EncryptingStream:
     @property
     def layout(self) -> Layout:
         """The layout of this single body."""
-        return layout_of([Body(self._salt, self._size)] if self._size else [])
+        return layout_of([ChunkSequence(self._salt, self._size)] if self._size else [])
 
     async def stream(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         """Yield the encrypted body."""
@@ -52,16 +52,16 @@ class EncryptingStream:
             if batch_bytes >= BATCH_BYTES:
                 data = b"".join(batch)
                 batch, batch_bytes = [], 0
-                yield await self._env.offload(partial(self._sealed, data))
+                yield await self._env.offload(partial(self._encrypt, data))
         data = b"".join(batch)
         if len(data) > OFFLOAD_BYTES:
-            yield await self._env.offload(partial(self._sealed, data))
+            yield await self._env.offload(partial(self._encrypt, data))
         elif data:
-            yield self._sealed(data)
-        if last := self._sealer.finish():
+            yield self._encrypt(data)
+        if last := self._encryptor.finish():
             yield last
 
-    def _sealed(self, data: bytes) -> bytes:
+    def _encrypt(self, data: bytes) -> bytes:
         self._md5.update(data)
         self._size += len(data)
-        return self._sealer.feed(data)
+        return self._encryptor.feed(data)

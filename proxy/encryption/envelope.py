@@ -22,7 +22,9 @@ from proxy.encryption.chunks import DATA_KEY_BYTES, NONCE_BYTES, SALT_BYTES, Lay
 from store.record import ObjectName
 
 ATTRIBUTE = "encryption:seal"  # On an object, or on an upload before its object exists.
-PART = "encryption:salt"  # On a part, in hexadecimal. The part's upload has the envelope.
+PART_SALT_ATTRIBUTE = (
+    "encryption:salt"  # On a part, in hexadecimal. The part's upload has the envelope.
+)
 AES256, KMS, CUSTOMER = "AES256", "aws:kms", "SSE-C"
 HIDDEN = b"attributes"
 _SENSITIVE_PREFIX = (
@@ -105,12 +107,12 @@ def envelope_of(attributes: Mapping[str, str]) -> EncryptionEnvelope | None:
     Raise Corrupt if the envelope is unreadable.
     """
     text = attributes.get(ATTRIBUTE)
-    return None if text is None else _decoded(text)
+    return None if text is None else _decode_cached(text)
 
 
 # One request decodes the envelope several times, and it is large with ten thousand parts.
 @lru_cache(maxsize=32)
-def _decoded(text: str) -> EncryptionEnvelope:
+def _decode_cached(text: str) -> EncryptionEnvelope:
     try:
         return _decode(binascii.a2b_base64(text, strict_mode=True))
     except (binascii.Error, msgspec.MsgspecError):
@@ -122,7 +124,7 @@ def sensitive_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in attributes.items() if name.startswith(_SENSITIVE_PREFIX)}
 
 
-def attribute_of(envelope: EncryptionEnvelope) -> str:
+def encode_envelope(envelope: EncryptionEnvelope) -> str:
     """Encode an envelope as an attribute value."""
     return binascii.b2a_base64(_encode(envelope), newline=False).decode()
 
@@ -142,13 +144,13 @@ def unwrap(key: bytes, wrapped: bytes, associated_data: bytes) -> bytes | None:
         return None
 
 
-DEFAULT = "default"  # The KMS key used when none is named, which is the cluster key.
+DEFAULT_KEY_NAME = "default"  # The KMS key used when none is named, which is the cluster key.
 
 
-def name_of(key_id: str) -> str:
+def kms_key_name(key_id: str) -> str:
     """Extract the key name from a KMS key ID, alias or ARN. Return "" for the default key."""
     name = key_id.strip()
     if name.startswith("arn:") and name.count(":") >= 5:
         name = name.split(":", 5)[-1]
     name = name.removeprefix("key/").removeprefix("alias/")
-    return "" if name in {DEFAULT, "aws/s3"} else name
+    return "" if name in {DEFAULT_KEY_NAME, "aws/s3"} else name

@@ -20,7 +20,7 @@ from proxy.encryption.envelope import (
     EncryptionEnvelope,
     Method,
 )
-from proxy.encryption.master_keys import Keys, MasterKeys, NamedKeys, keys_of
+from proxy.encryption.master_keys import KeyVersions, MasterKeys, NamedKeys, keys_of
 from store.record import (
     ObjectName,
 )
@@ -34,7 +34,7 @@ class KeyWrapper:
         self._masters = masters
         self._named_keys = named_keys
 
-    async def master_keys(self, method: Method) -> Keys:
+    async def master_keys(self, method: Method) -> KeyVersions:
         """Return the master keys for a method.
 
         Raises:
@@ -64,7 +64,7 @@ class KeyWrapper:
         )
 
     def attribute_encoder(
-        self, keys: Keys, where: ObjectName, method: Method, secret: bytes, layout: Layout
+        self, keys: KeyVersions, where: ObjectName, method: Method, secret: bytes, layout: Layout
     ) -> Callable[[Mapping[str, str]], dict[str, str]]:
         """Return a function that converts an object's attributes to their stored form."""
 
@@ -72,17 +72,19 @@ class KeyWrapper:
             method_fields = (method.kind, method.key_id, method.context, method.bucket_key)
             new = EncryptionEnvelope(*method_fields, b"", b"", layout)
             associated_data = new.associated_data(where)
-            master, sealed = keys.seal(secret, associated_data, self.new_salt())
+            master, sealed = keys.wrap(secret, associated_data, self.new_salt())
             hidden = envelope.sensitive_attributes(plain_attributes) if method.is_opaque else {}
             wrapped_hidden = b""
             if hidden:
                 packed = msgspec.msgpack.encode(hidden)
-                _, wrapped_hidden = keys.seal(packed, associated_data + envelope.HIDDEN, self.new_salt())
+                _, wrapped_hidden = keys.wrap(
+                    packed, associated_data + envelope.HIDDEN, self.new_salt()
+                )
             new = msgspec.structs.replace(new, master=master, sealed=sealed, hidden=wrapped_hidden)
             visible = {
                 name: value for name, value in plain_attributes.items() if name not in hidden
             }
-            return {**visible, envelope.ATTRIBUTE: envelope.attribute_of(new)}
+            return {**visible, envelope.ATTRIBUTE: envelope.encode_envelope(new)}
 
         return attributes_of
 
@@ -91,15 +93,19 @@ class KeyWrapper:
     ) -> dict[str, str]:
         """Decrypt the attributes that are hidden from readers without the store's keys."""
         keys = await self.master_keys(object_envelope.method)
-        packed = keys.open(
-            object_envelope.master, object_envelope.hidden, object_envelope.associated_data(where) + envelope.HIDDEN
+        packed = keys.unwrap(
+            object_envelope.master,
+            object_envelope.hidden,
+            object_envelope.associated_data(where) + envelope.HIDDEN,
         )
         return msgspec.msgpack.decode(packed, type=dict[str, str])
 
     async def unwrap_secret(self, where: ObjectName, object_envelope: EncryptionEnvelope) -> bytes:
         """Unwrap the envelope's secret. Raise Corrupt, Refused or Unavailable on failure."""
         keys = await self.master_keys(object_envelope.method)
-        return keys.open(object_envelope.master, object_envelope.sealed, object_envelope.associated_data(where))
+        return keys.unwrap(
+            object_envelope.master, object_envelope.sealed, object_envelope.associated_data(where)
+        )
 
     async def data_key(
         self, where: ObjectName, object_envelope: EncryptionEnvelope, customer_key: bytes

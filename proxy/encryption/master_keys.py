@@ -21,32 +21,32 @@ from core.auth import keyring
 from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, Refused, Unavailable
 from proxy.encryption.chunks import SALT_BYTES
-from proxy.encryption.envelope import DEFAULT, unwrap, wrap
+from proxy.encryption.envelope import DEFAULT_KEY_NAME, unwrap, wrap
 from store.contract import Store
 from store.record import Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
 
 KEY_BYTES = 32
-MARK_BYTES = 8
+FINGERPRINT_BYTES = 8
 CLUSTER_KEY_VERSIONS_MAX = 100_000  # Limit for versions of the cluster key. None is ever removed.
 VERSIONS_MAX = 100  # Limit for versions of a named key.
 ACCOUNT, CONTAINER = ".encryption", "keys"
 # Cache lifetime. Other processes may use a disabled key for this long.
 CACHE_TTL_US = 5_000_000
-NAMES_MAX = 1000  # Maximum number of cached keys.
+CACHED_KEYS_MAX = 1000  # Maximum number of cached keys.
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}\Z")
 
 
-class Keys(NamedTuple):
+class KeyVersions(NamedTuple):
     """The versions of one master key, indexed by their fingerprints."""
 
     newest: bytes
     secrets: Mapping[bytes, bytes]
 
-    def seal(self, secret: bytes, associated_data: bytes, salt: bytes) -> tuple[bytes, bytes]:
+    def wrap(self, secret: bytes, associated_data: bytes, salt: bytes) -> tuple[bytes, bytes]:
         """Wrap a secret with the newest version, and return its fingerprint and the result."""
         return self.newest, wrap(self.secrets[self.newest], secret, associated_data, salt)
 
-    def open(self, fingerprint: bytes, wrapped: bytes, associated_data: bytes) -> bytes:
+    def unwrap(self, fingerprint: bytes, wrapped: bytes, associated_data: bytes) -> bytes:
         """Unwrap a secret with the version that has the given fingerprint.
 
         Raises:
@@ -66,39 +66,41 @@ class Keys(NamedTuple):
         return unwrapped
 
 
-def keys_of(secrets: list[bytes], newest: int = -1) -> Keys:
-    """Build `Keys` from secrets, where `newest` indexes the one that encrypts."""
-    fingerprints = [hashlib.sha256(b"mark" + secret).digest()[:MARK_BYTES] for secret in secrets]
-    return Keys(fingerprints[newest], dict(zip(fingerprints, secrets, strict=True)))
+def keys_of(secrets: list[bytes], newest: int = -1) -> KeyVersions:
+    """Build `KeyVersions` from secrets, where `newest` indexes the one that encrypts."""
+    fingerprints = [
+        hashlib.sha256(b"mark" + secret).digest()[:FINGERPRINT_BYTES] for secret in secrets
+    ]
+    return KeyVersions(fingerprints[newest], dict(zip(fingerprints, secrets, strict=True)))
 
 
 class MasterKeys(Protocol):
     """A source of the cluster's master keys."""
 
-    def current(self) -> Keys:
+    def current(self) -> KeyVersions:
         """Return all versions. Raise Unavailable if there are none."""
         ...
 
 
-class FixedMasters:
+class FixedMasterKeys:
     """Fixed master keys for tests and simulations."""
 
     def __init__(self, *secrets: bytes) -> None:
         self.secrets = list(secrets)
 
-    def current(self) -> Keys:
+    def current(self) -> KeyVersions:
         return keys_of(self.secrets)
 
 
-class FileMasters:
+class FileMasterKeys:
     """Master keys read from local files, and reloaded when the files change."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._loaded_stamp: keyring.Stamp = ()
-        self._keys: Keys | None = None
+        self._keys: KeyVersions | None = None
 
-    def current(self) -> Keys:
+    def current(self) -> KeyVersions:
         """Return all versions.
 
         Raise Corrupt if a file holds no key or is accessible to other users.
@@ -109,7 +111,7 @@ class FileMasters:
             self._loaded_stamp = file_stamp
         return self._keys
 
-    def _load(self) -> Keys:
+    def _load(self) -> KeyVersions:
         secrets = keyring.read(self._directory)
         if len(secrets) < 2:
             raise Unavailable(
@@ -173,24 +175,26 @@ class StoredKeys:
         cached = self._cache.get(name)
         if cached is not None and 0 <= now_us - cached[0] < CACHE_TTL_US:
             return cached[1]
-        key = self._opened(name, await self._find(name))
-        if len(self._cache) >= NAMES_MAX:
+        key = self._unwrap_key(name, await self._find(name))
+        if len(self._cache) >= CACHED_KEYS_MAX:
             self._cache.clear()
         self._cache[name] = now_us, key
         return key
 
     async def _find(self, name: str) -> StoredObject:
         if not _NAME.match(name):
-            raise _absent(name)
+            raise _key_not_found(name)
         try:
-            return await self._store.get_object(_where(name))
+            return await self._store.get_object(_object_name(name))
         except NotFound:
-            raise _absent(name) from None
+            raise _key_not_found(name) from None
 
-    def _opened(self, name: str, key_object: StoredObject) -> NamedKey:
+    def _unwrap_key(self, name: str, key_object: StoredObject) -> NamedKey:
         try:
             wrapped = _decode_wrapped(key_object.inline)
-            unwrapped = self._masters.current().open(wrapped.master, wrapped.sealed, _bound(name))
+            unwrapped = self._masters.current().unwrap(
+                wrapped.master, wrapped.sealed, _associated_data(name)
+            )
             return _decode_key(unwrapped)
         except msgspec.MsgspecError:
             raise Corrupt("BadKey", f"key {name!r} cannot be read") from None
@@ -198,7 +202,9 @@ class StoredKeys:
     async def _write(self, name: str, key: NamedKey, old: StoredObject | None) -> NamedKey:
         """Store a key, or raise PreconditionFailed if it changed since `old` was read."""
         salt = self._env.random_bytes(SALT_BYTES)
-        wrapped = _WrappedKey(*self._masters.current().seal(_encode(key), _bound(name), salt))
+        wrapped = _WrappedKey(
+            *self._masters.current().wrap(_encode(key), _associated_data(name), salt)
+        )
         draft = Draft("application/octet-stream", {}, etag=self._env.random_bytes(16).hex())
 
         def check(record: ObjectRecord | None) -> None:
@@ -207,7 +213,7 @@ class StoredKeys:
                     "KeyChanged", f"key {name!r} already exists or has changed"
                 )
 
-        await self._store.put_bytes(_where(name), _encode(wrapped), draft, check=check)
+        await self._store.put_bytes(_object_name(name), _encode(wrapped), draft, check=check)
         self._cache.pop(name, None)
         return key
 
@@ -218,7 +224,7 @@ class StoredKeys:
             Refused: The name is invalid (BadName).
             PreconditionFailed: A key of that name exists.
         """
-        if not _NAME.match(name) or name == DEFAULT:
+        if not _NAME.match(name) or name == DEFAULT_KEY_NAME:
             raise Refused(
                 "BadName",
                 "a key name must have at most 128 letters, digits, dots, dashes and "
@@ -238,7 +244,7 @@ class StoredKeys:
             Refused: The key does not exist or has too many versions.
         """
         key_object = await self._find(name)
-        key = self._opened(name, key_object)
+        key = self._unwrap_key(name, key_object)
         if len(key.versions) >= VERSIONS_MAX:
             raise Refused("TooManyVersions", f"a key can have at most {VERSIONS_MAX} versions")
         versions = (*key.versions, self._env.random_bytes(KEY_BYTES))
@@ -254,7 +260,7 @@ class StoredKeys:
             Refused: The key does not exist.
         """
         key_object = await self._find(name)
-        key = msgspec.structs.replace(self._opened(name, key_object), enabled=enabled)
+        key = msgspec.structs.replace(self._unwrap_key(name, key_object), enabled=enabled)
         return await self._write(name, key, key_object)
 
     async def names(self) -> list[str]:
@@ -272,13 +278,13 @@ class StoredKeys:
         return names
 
 
-def _where(name: str) -> ObjectName:
+def _object_name(name: str) -> ObjectName:
     return ObjectName(ACCOUNT, CONTAINER, name)
 
 
-def _bound(name: str) -> bytes:
+def _associated_data(name: str) -> bytes:
     return b"key/" + name.encode()
 
 
-def _absent(name: str) -> Refused:
+def _key_not_found(name: str) -> Refused:
     return Refused("KMS.NotFoundException", f"Key {name!r} does not exist")

@@ -18,17 +18,17 @@ import msgspec
 from core.env import Buffer, Env
 from core.errors import Refused
 from proxy.encryption import chunks, envelope
-from proxy.encryption.bucket_default import BucketEncryption, default_of
+from proxy.encryption.bucket_default import BucketEncryption, default_encryption_of
 from proxy.encryption.chunks import (
     DATA_KEY_BYTES,
     layout_of,
 )
 from proxy.encryption.decryption import decrypt_all, decrypt_range, with_ciphertext_size
 from proxy.encryption.drafts import (
-    NUMBER_BYTES,
+    PART_NUMBER_BYTES,
     copy_draft,
     encrypted_draft,
-    part_body,
+    part_sequence,
     view_independent_fields,
 )
 from proxy.encryption.encrypting_stream import EncryptingStream
@@ -44,7 +44,7 @@ from proxy.encryption.key_wrapper import KeyWrapper, customer_key_binding, key_r
 from proxy.encryption.master_keys import MasterKeys, NamedKeys
 from proxy.encryption.view import Part, SseParameters, View
 from store.contract import Change, Check, Finish, LocalReader, Store
-from store.decision import source_changed, unchanged
+from store.decision import source_changed, source_unchanged_check
 from store.record import (
     PARTS,
     UPLOADS,
@@ -55,7 +55,9 @@ from store.record import (
     StoredObject,
 )
 
-RESERVED = "."  # Prefix of the internal accounts, which hold system records without bodies.
+RESERVED_ACCOUNT_PREFIX = (
+    "."  # Prefix of the internal accounts, which hold system records without bodies.
+)
 
 
 class EncryptedStore:
@@ -166,9 +168,9 @@ class EncryptedStore:
         stored = await self._store.get_object(where, version_id=version_id)
         if envelope.ATTRIBUTE not in stored.record.attributes:
             return stored
-        return await self._plain(stored, is_read=self._shows_md5)
+        return await self._to_plaintext(stored, is_read=self._shows_md5)
 
-    async def _plain(
+    async def _to_plaintext(
         self, stored: StoredObject, key: DataKey | None = None, *, is_read: bool = False
     ) -> StoredObject:
         """Convert an encrypted object to its plaintext view.
@@ -180,7 +182,11 @@ class EncryptedStore:
         assert key_envelope is not None
         size, inline, etag = key_envelope.layout.size, b"", stored.record.etag
         can_decrypt = key_envelope.kind != CUSTOMER or bool(self._sse.read_key)
-        if key is None and can_decrypt and (stored.inline or key_envelope.hidden or self._shows_md5):
+        if (
+            key is None
+            and can_decrypt
+            and (stored.inline or key_envelope.hidden or self._shows_md5)
+        ):
             try:
                 key = await self._wrapper.data_key(stored.where, key_envelope, self._sse.read_key)
             except Refused:  # The key is disabled or wrong. A later read reports the error.
@@ -188,7 +194,7 @@ class EncryptedStore:
                     raise
         if key is not None:
             if stored.inline:
-                plan = chunks.plan(key_envelope.layout, key.key, 0, size)
+                plan = chunks.plan_read(key_envelope.layout, key.key, 0, size)
                 inline = b"".join(decrypt_all(plan.pieces, stored.inline))
             if self._shows_md5 and key_envelope.method.is_opaque and len(etag) == 2 * len(key.md5):
                 etag = key.md5.hex()  # Entity tags of manifests and links are longer.
@@ -216,7 +222,9 @@ class EncryptedStore:
             return _single_chunk(stored_object.inline[start : start + length])
         if key_envelope.kind == CUSTOMER and not self._sse.read_key:
             raise key_required()
-        load_key = partial(self._wrapper.data_key, stored_object.where, key_envelope, self._sse.read_key)
+        load_key = partial(
+            self._wrapper.data_key, stored_object.where, key_envelope, self._sse.read_key
+        )
         return decrypt_range(self._store, stored_object, key_envelope, load_key, start, length)
 
     def local_reader(self, stored_object: StoredObject) -> LocalReader | None:
@@ -245,16 +253,18 @@ class EncryptedStore:
 
     # -- Writing ----------------------------------------------------------------------------------
 
-    async def _method(self, where: ObjectName) -> Method | None:
+    async def _choose_method(self, where: ObjectName) -> Method | None:
         """Return the encryption method for a new object, or None.
 
         Raises:
             NotFound: The container is missing.
             Refused: The bucket blocks customer keys.
         """
-        if where.space == PARTS or where.account.startswith(RESERVED):
+        if where.space == PARTS or where.account.startswith(RESERVED_ACCOUNT_PREFIX):
             return None
-        default = default_of(await self._store.container_attributes(where.account, where.container))
+        default = default_encryption_of(
+            await self._store.container_attributes(where.account, where.container)
+        )
         method = self._sse.method
         if method is None:
             default = default or self.default
@@ -279,14 +289,14 @@ class EncryptedStore:
         """Store a streamed object. An encrypted body is always hashed, despite `hashed`."""
         if self._part is not None:
             return await self._put_part(self._part, where, body, finish, check, policy)
-        method = await self._method(where)
+        method = await self._choose_method(where)
         if method is None:
             return await self._store.put_object(
                 where, body, finish, check=check, hashed=hashed, policy=policy
             )
-        return await self._put(where, method, body, finish, check, policy)
+        return await self._put_encrypted(where, method, body, finish, check, policy)
 
-    async def _put(
+    async def _put_encrypted(
         self,
         where: ObjectName,
         method: Method,
@@ -314,7 +324,7 @@ class EncryptedStore:
         stored = await self._store.put_object(
             where, encryptor.stream(body), key_envelope, check=check, hashed=False, policy=policy
         )
-        return await self._plain(stored, encryptor.key)
+        return await self._to_plaintext(stored, encryptor.key)
 
     async def _put_part(
         self,
@@ -335,12 +345,15 @@ class EncryptedStore:
         method = self._sse.method
         customer_key = b"" if method is None else method.customer_key
         key = await self._wrapper.data_key(part.upload.where, upload_envelope, customer_key)
-        salt = part.number.to_bytes(NUMBER_BYTES, "big") + self._wrapper.new_salt()[NUMBER_BYTES:]
+        salt = (
+            part.number.to_bytes(PART_NUMBER_BYTES, "big")
+            + self._wrapper.new_salt()[PART_NUMBER_BYTES:]
+        )
         encryptor = EncryptingStream(self._env, key.key, salt)
 
         def key_envelope(_: BodyDigest) -> Draft:
             draft = finish(encryptor.digest)
-            attributes = {**draft.attributes, envelope.PART: salt.hex()}
+            attributes = {**draft.attributes, envelope.PART_SALT_ATTRIBUTE: salt.hex()}
             return self._draft(draft, upload_envelope.method, encryptor.digest, attributes)
 
         return await self._store.put_object(
@@ -358,7 +371,7 @@ class EncryptedStore:
         stored: Callable[[], None] | None = None,
     ) -> StoredObject:
         """Store an object from bytes, encrypting it if required."""
-        method = await self._method(where)
+        method = await self._choose_method(where)
         # The underlying store rejects a draft without an entity tag.
         if method is None or draft.etag is None:
             return await self._store.put_bytes(
@@ -370,12 +383,14 @@ class EncryptedStore:
         )
         body = b"".join([piece async for piece in encryptor.stream(_single_chunk(body))])
         secret = self._wrapper.secret_to_wrap(where, method, encryptor.key)
-        attributes_of = self._wrapper.attribute_encoder(keys, where, method, secret, encryptor.layout)
+        attributes_of = self._wrapper.attribute_encoder(
+            keys, where, method, secret, encryptor.layout
+        )
         draft = self._draft(draft, method, encryptor.digest, attributes_of(draft.attributes))
         written = await self._store.put_bytes(
             where, body, draft, check=check, series=series, stored=stored
         )
-        return await self._plain(written, encryptor.key)
+        return await self._to_plaintext(written, encryptor.key)
 
     async def update_object(
         self,
@@ -406,7 +421,7 @@ class EncryptedStore:
         )
         if envelope.ATTRIBUTE not in updated.record.attributes:
             return updated
-        return await self._plain(updated)
+        return await self._to_plaintext(updated)
 
     async def rewrap(
         self,
@@ -430,7 +445,11 @@ class EncryptedStore:
         if key_envelope is None:
             raise Refused("NotEncrypted", "the object is not encrypted")
         key = await self._wrapper.data_key(where, key_envelope, b"")
-        hidden = await self._wrapper.hidden_attributes(where, key_envelope) if key_envelope.hidden else {}
+        hidden = (
+            await self._wrapper.hidden_attributes(where, key_envelope)
+            if key_envelope.hidden
+            else {}
+        )
         keys = await self._wrapper.master_keys(method)
         attributes_of = self._wrapper.attribute_encoder(
             keys, where, method, key.packed, key_envelope.layout
@@ -452,7 +471,7 @@ class EncryptedStore:
             )
 
         updated = await self._store.update_object(where, change, touch=False, version_id=version_id)
-        return await self._plain(updated)
+        return await self._to_plaintext(updated)
 
     # -- Copies -----------------------------------------------------------------------------------
 
@@ -471,7 +490,7 @@ class EncryptedStore:
         rewrites the body.
         """
         key_envelope = envelope_of(source.record.attributes)
-        method = await self._method(where)
+        method = await self._choose_method(where)
         if method is None:
             if key_envelope is None:
                 return await self._store.copy_object(
@@ -481,12 +500,18 @@ class EncryptedStore:
         draft = copy_draft(
             self._env, source.record, key_envelope, method, draft, shows_md5=self._shows_md5
         )
-        stored = await self._stored_now(source, key_envelope)
-        if key_envelope is None or CUSTOMER in {key_envelope.kind, method.kind} or not source.record.manifest:
+        stored = await self._as_stored(source, key_envelope)
+        if (
+            key_envelope is None
+            or CUSTOMER in {key_envelope.kind, method.kind}
+            or not source.record.manifest
+        ):
             if source.where == where and source.record.versions is None:
-                check = unchanged(stored.record, check)
+                check = source_unchanged_check(stored.record, check)
             body = self.read(source)
-            return await self._put(where, method, body, lambda _: draft, check, policy or "")
+            return await self._put_encrypted(
+                where, method, body, lambda _: draft, check, policy or ""
+            )
         key = await self._wrapper.data_key(source.where, key_envelope, b"")
         keys = await self._wrapper.master_keys(method)
         attributes_of = self._wrapper.attribute_encoder(
@@ -495,9 +520,9 @@ class EncryptedStore:
         digest = BodyDigest(source.record.size, key.md5.hex())
         draft = self._draft(draft, method, digest, attributes_of(draft.attributes))
         copied = await self._store.copy_object(stored, where, draft, check=check, policy=policy)
-        return await self._plain(copied, key)
+        return await self._to_plaintext(copied, key)
 
-    async def _stored_now(
+    async def _as_stored(
         self, source: StoredObject, key_envelope: EncryptionEnvelope | None
     ) -> StoredObject:
         """Return a source object as the underlying store holds it.
@@ -540,8 +565,8 @@ class EncryptedStore:
         )
         upload_envelope = envelope_of(draft.attributes)
         if upload_envelope is not None:
-            pieces, draft = await self._parts(where, upload_envelope, pieces, draft)
-            return await self._plain(await join(where, pieces, draft))
+            pieces, draft = await self._prepare_parts(where, upload_envelope, pieces, draft)
+            return await self._to_plaintext(await join(where, pieces, draft))
         upload = {} if self._part is None else self._part.upload.record.attributes
         attributes = (upload, *(piece_object.record.attributes for piece_object, _, _ in pieces))
         if draft.etag is None or not any(
@@ -550,10 +575,10 @@ class EncryptedStore:
             return await join(where, pieces, draft)
         assert not request_id, "request_id applies only to joining multipart upload parts"
         new = draft if self._part is None else draft._replace(etag=None)
-        body = self._joined(pieces)
+        body = self._read_pieces(pieces)
         return await self.put_object(where, body, lambda _: new, check=check, policy=policy)
 
-    async def _parts(
+    async def _prepare_parts(
         self,
         where: ObjectName,
         upload_envelope: EncryptionEnvelope,
@@ -566,16 +591,22 @@ class EncryptedStore:
         """
         part_objects = [part for part, _, _ in pieces]
         marked = zip(part_objects, draft.parts, strict=True)
-        layout = layout_of([part_body(part.record, mark) for part, mark in marked])
+        layout = layout_of([part_sequence(part.record, mark) for part, mark in marked])
         secret = await self._wrapper.unwrap_secret(where, upload_envelope)
         attributes_of = self._wrapper.attribute_encoder(
-            await self._wrapper.master_keys(upload_envelope.method), where, upload_envelope.method, secret, layout
+            await self._wrapper.master_keys(upload_envelope.method),
+            where,
+            upload_envelope.method,
+            secret,
+            layout,
         )
         digest = BodyDigest(layout.size, "")
         stored = [(part, 0, chunks.ciphertext_size(part.record.size)) for part in part_objects]
-        return stored, self._draft(draft, upload_envelope.method, digest, attributes_of(draft.attributes))
+        return stored, self._draft(
+            draft, upload_envelope.method, digest, attributes_of(draft.attributes)
+        )
 
-    async def _joined(
+    async def _read_pieces(
         self, pieces: Sequence[tuple[StoredObject, int, int]]
     ) -> AsyncIterator[bytes]:
         for piece_object, start, length in pieces:

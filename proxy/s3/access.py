@@ -13,28 +13,35 @@ from proxy.access import acl as lists
 from proxy.access import ownership, policy, public_access_block
 from proxy.access.acl import Grants
 from proxy.access.ownership import FOREIGN_ATTRIBUTE
-from proxy.access.public_access_block import PublicBlock, block_of
+from proxy.access.public_access_block import PublicAccessBlock, public_access_block_of
 from proxy.s3 import acl, metadata
-from proxy.s3.authorization import check_acl_of_new, reauthorize
+from proxy.s3.authorization import check_new_object_acl, reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error, invalid_argument
-from proxy.s3.source import find
+from proxy.s3.source import read_object
 from proxy.s3.versioning import version_of
 from proxy.s3.xml import Node, document, element
 from store.record import Draft, ObjectRecord
 
-WRITING = ("s3:PutObject",)  # Actions that let other accounts create objects in a bucket.
+WRITE_ACTIONS = ("s3:PutObject",)  # Actions that let other accounts create objects in a bucket.
 OWNERSHIP_HEADER = b"x-amz-object-ownership"
-SWITCHES = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
+PUBLIC_BLOCK_ELEMENTS = (
+    "BlockPublicAcls",
+    "IgnorePublicAcls",
+    "BlockPublicPolicy",
+    "RestrictPublicBuckets",
+)
 JSON_TYPE = ("Content-Type", "application/json")
 
 
-async def _attributes(call: Call) -> Mapping[str, str]:
+async def _bucket_attributes(call: Call) -> Mapping[str, str]:
     """Return the bucket's attributes, or raise NotFound."""
     return (await call.store.get_container(call.account, call.bucket)).attributes
 
 
-async def _set(call: Call, change: Mapping[str, str | None], *, foreign: bool = False) -> None:
+async def _update_bucket(
+    call: Call, change: Mapping[str, str | None], *, foreign: bool = False
+) -> None:
     """Change bucket attributes. `foreign` records that other accounts may now write."""
     more = {FOREIGN_ATTRIBUTE: "1"} if foreign else {}
     await call.store.update_container(call.account, call.bucket, {**change, **more})
@@ -58,8 +65,8 @@ def _require_bucket_account(call: Call) -> None:
         )
 
 
-async def _policy(call: Call) -> str:
-    text = (await _attributes(call)).get(policy.ATTRIBUTE)
+async def _policy_text(call: Call) -> str:
+    text = (await _bucket_attributes(call)).get(policy.ATTRIBUTE)
     if text is None:
         raise _missing(call, "NoSuchBucketPolicy")
     return text
@@ -68,15 +75,15 @@ async def _policy(call: Call) -> str:
 async def get_bucket_policy(call: Call) -> Response:
     """Handle GetBucketPolicy: return the document as it was submitted."""
     _require_bucket_account(call)
-    return Response(200, [JSON_TYPE], (await _policy(call)).encode())
+    return Response(200, [JSON_TYPE], (await _policy_text(call)).encode())
 
 
 async def put_bucket_policy(call: Call) -> Response:
     """Handle PutBucketPolicy. The public access block may reject a public policy."""
     _require_bucket_account(call)
-    bucket = await _attributes(call)
+    bucket = await _bucket_attributes(call)
     try:
-        text = (await call.text()).decode()
+        text = (await call.read_body()).decode()
     except UnicodeDecodeError:
         raise S3Error("MalformedPolicy", "Policies must be UTF-8.") from None
     parsed = policy.parse(text, call.bucket)
@@ -84,30 +91,30 @@ async def put_bucket_policy(call: Call) -> Response:
     principal_names = policy.principals_in(text)
     ids = await call.accounts.ids_of(principal_names)
     policy.check_principals_exist(principal_names, ids)
-    if block_of(bucket).block_policy and policy.is_public(parsed):
+    if public_access_block_of(bucket).block_policy and policy.is_public(parsed):
         raise S3Error(
             "AccessDenied", "The bucket's public access block does not allow public policies."
         )
     principal_ids_json = json.dumps(policy.resolve_principal_ids(principal_names, ids))
     change = {policy.ATTRIBUTE: text, policy.PRINCIPAL_IDS_ATTRIBUTE: principal_ids_json}
-    await _set(call, change, foreign=parsed.allows_others(WRITING, call.account))
+    await _update_bucket(call, change, foreign=parsed.allows_others(WRITE_ACTIONS, call.account))
     return Response(204)
 
 
 async def delete_bucket_policy(call: Call) -> Response:
     """Handle DeleteBucketPolicy."""
     _require_bucket_account(call)
-    await _set(call, {policy.ATTRIBUTE: None, policy.PRINCIPAL_IDS_ATTRIBUTE: None})
+    await _update_bucket(call, {policy.ATTRIBUTE: None, policy.PRINCIPAL_IDS_ATTRIBUTE: None})
     return Response(204)
 
 
 async def get_bucket_policy_status(call: Call) -> Response:
     """Handle GetBucketPolicyStatus."""
-    public = policy.is_public(policy.parse(await _policy(call), call.bucket))
-    return xml_response(document("PolicyStatus", element("IsPublic", _flag(public))))
+    public = policy.is_public(policy.parse(await _policy_text(call), call.bucket))
+    return xml_response(document("PolicyStatus", element("IsPublic", _xml_bool(public))))
 
 
-def _flag(value: bool) -> str:  # noqa: FBT001 - the value to render
+def _xml_bool(value: bool) -> str:  # noqa: FBT001 - the value to render
     return "true" if value else "false"
 
 
@@ -116,15 +123,15 @@ def _flag(value: bool) -> str:  # noqa: FBT001 - the value to render
 
 async def get_bucket_acl(call: Call) -> Response:
     """Handle GetBucketAcl: return the effective ACL, as Amazon does."""
-    bucket = await _attributes(call)
+    bucket = await _bucket_attributes(call)
     return _acl_response(call, bucket, bucket, call.account)
 
 
 async def get_object_acl(call: Call) -> Response:
     """Handle GetObjectAcl."""
-    stored_object = await find(call, call.snapshot(version_of(call.query)))
+    stored_object = await read_object(call, call.snapshot(version_of(call.query)))
     object_ = stored_object.record.attributes
-    bucket = await _attributes(call)
+    bucket = await _bucket_attributes(call)
     return _acl_response(call, bucket, object_, ownership.owner_of(bucket, call.account, object_))
 
 
@@ -132,8 +139,8 @@ def _acl_response(
     call: Call, bucket: Mapping[str, str], resource: Mapping[str, str], owner: str
 ) -> Response:
     text = resource.get(lists.ATTRIBUTE) if ownership.has_acls(bucket) else None
-    grants = lists.private(owner) if text is None else lists.decoded(text)
-    if block_of(bucket).ignore_acls:
+    grants = lists.private(owner) if text is None else lists.decode(text)
+    if public_access_block_of(bucket).ignore_acls:
         grants = lists.without_public(grants)
     return xml_response(
         acl.render(grants, owner, call.identity.user if owner == call.identity.account else "")
@@ -142,19 +149,21 @@ def _acl_response(
 
 async def put_bucket_acl(call: Call) -> Response:
     """Handle PutBucketAcl."""
-    bucket = await _attributes(call)
+    bucket = await _bucket_attributes(call)
     grants = await _requested_grants(call, call.account)
     _check_grants(bucket, grants, call.account)
     foreign = lists.grants_to_others(grants, call.account, lists.WRITE)
-    await _set(call, {lists.ATTRIBUTE: lists.to_attribute(grants, call.account)}, foreign=foreign)
+    await _update_bucket(
+        call, {lists.ATTRIBUTE: lists.to_attribute(grants, call.account)}, foreign=foreign
+    )
     return Response(200)
 
 
 async def put_object_acl(call: Call) -> Response:
     """Handle PutObjectAcl."""
     version_id = version_of(call.query)
-    object_ = (await find(call, call.snapshot(version_id))).record.attributes
-    bucket = await _attributes(call)
+    object_ = (await read_object(call, call.snapshot(version_id))).record.attributes
+    bucket = await _bucket_attributes(call)
     owner = ownership.owner_of(bucket, call.account, object_)
     grants = await _requested_grants(call, owner)
     _check_grants(bucket, grants, owner)
@@ -177,15 +186,15 @@ async def put_object_acl(call: Call) -> Response:
 async def _requested_grants(call: Call, owner: str) -> Grants:
     """Return the ACL from a request's headers or body."""
     if not acl.has_headers(call.headers):
-        return acl.of_document(await _document(call), owner)
-    if (await call.text()).strip():
+        return acl.parse_document(await _document(call), owner)
+    if (await call.read_body()).strip():
         raise S3Error("UnexpectedContent")
-    return acl.of_headers(call.headers, owner, call.account)
+    return acl.parse_headers(call.headers, owner, call.account)
 
 
 async def _document(call: Call) -> Node:
     try:
-        return await call.document("AccessControlPolicy")
+        return await call.read_document("AccessControlPolicy")
     except S3Error as error:
         if error.code != "MalformedXML":
             raise
@@ -196,36 +205,38 @@ def _check_grants(bucket: Mapping[str, str], grants: Grants, owner: str) -> None
     """Reject a non-private ACL if ACLs are disabled, and a public ACL if those are blocked."""
     if not ownership.has_acls(bucket) and grants != lists.private(owner):
         raise S3Error("AccessControlListNotSupported")
-    if block_of(bucket).block_acls and lists.is_public(grants):
+    if public_access_block_of(bucket).block_acls and lists.is_public(grants):
         raise S3Error(
             "AccessDenied", "The bucket's public access block does not allow public ACLs."
         )
 
 
-def of_new_object(call: Call, headers: Mapping[bytes, bytes]) -> dict[str, str]:
+def new_object_attributes(call: Call, headers: Mapping[bytes, bytes]) -> dict[str, str]:
     """Return the owner and ACL attributes for a new object.
 
     Raise S3Error or Refused if the ACL is invalid or not allowed.
     """
-    owner, bucket, identity = call.account, call.settings, call.identity
+    owner, bucket, identity = call.account, call.bucket_attributes, call.identity
     result: dict[str, str] = {}
     if identity.account != owner and not identity.admin:
         full_control = acl.canned_of(headers) == lists.BUCKET_OWNER_FULL_CONTROL
-        owner = ownership.owner_of_new(identity.principal, bucket, owner, full_control=full_control)
+        owner = ownership.owner_of_new_object(
+            identity.principal, bucket, owner, full_control=full_control
+        )
         if owner != call.account:
             result[ownership.OWNER_ATTRIBUTE] = owner
     if not acl.has_headers(headers):
         return result
-    grants = acl.of_headers(headers, owner, call.account)
+    grants = acl.parse_headers(headers, owner, call.account)
     acl_attribute = lists.to_attribute(grants, owner)
     if acl_attribute is not None:
         _check_grants(bucket, grants, owner)
         result[lists.ATTRIBUTE] = acl_attribute
-        check_acl_of_new(call, result)
+        check_new_object_acl(call, result)
     return result
 
 
-def of_new_bucket(headers: Mapping[bytes, bytes], account: str) -> dict[str, str]:
+def new_bucket_attributes(headers: Mapping[bytes, bytes], account: str) -> dict[str, str]:
     """Return the ownership and ACL attributes from CreateBucket headers.
 
     Raises:
@@ -239,7 +250,7 @@ def of_new_bucket(headers: Mapping[bytes, bytes], account: str) -> dict[str, str
             raise invalid_argument(OWNERSHIP_HEADER.decode(), setting, text)
         result[ownership.ATTRIBUTE] = setting
     if acl.has_headers(headers):
-        grants = acl.of_headers(headers, account, account)
+        grants = acl.parse_headers(headers, account, account)
         acl_attribute = lists.to_attribute(grants, account)
         if acl_attribute is not None:
             _check_ownership(result, grants, account)
@@ -260,7 +271,7 @@ def _check_ownership(bucket: Mapping[str, str], grants: Grants, account: str) ->
 
 async def get_bucket_ownership_controls(call: Call) -> Response:
     """Handle GetBucketOwnershipControls."""
-    setting = (await _attributes(call)).get(ownership.ATTRIBUTE)
+    setting = (await _bucket_attributes(call)).get(ownership.ATTRIBUTE)
     if setting is None:
         raise _missing(call, "OwnershipControlsNotFoundError")
     rule = f"<Rule>{element('ObjectOwnership', setting)}</Rule>"
@@ -272,21 +283,21 @@ async def put_bucket_ownership_controls(call: Call) -> Response:
 
     ACLs can be disabled only if the bucket's ACL grants nothing to others.
     """
-    bucket = await _attributes(call)
-    node = await call.document("OwnershipControls")
+    bucket = await _bucket_attributes(call)
+    node = await call.read_document("OwnershipControls")
     rule = node.one("Rule")
     setting = None if rule is None else rule.only("ObjectOwnership").value("ObjectOwnership")
     if setting not in ownership.SETTINGS or len(node.children) != 1:
         raise S3Error("MalformedXML")
-    grants = lists.decoded(bucket.get(lists.ATTRIBUTE, ""))
+    grants = lists.decode(bucket.get(lists.ATTRIBUTE, ""))
     _check_ownership({ownership.ATTRIBUTE: setting}, grants, call.account)
-    await _set(call, {ownership.ATTRIBUTE: setting})
+    await _update_bucket(call, {ownership.ATTRIBUTE: setting})
     return Response(200)
 
 
 async def delete_bucket_ownership_controls(call: Call) -> Response:
     """Handle DeleteBucketOwnershipControls."""
-    await _set(call, {ownership.ATTRIBUTE: None})
+    await _update_bucket(call, {ownership.ATTRIBUTE: None})
     return Response(204)
 
 
@@ -295,30 +306,30 @@ async def delete_bucket_ownership_controls(call: Call) -> Response:
 
 async def get_public_access_block(call: Call) -> Response:
     """Handle GetPublicAccessBlock."""
-    bucket = await _attributes(call)
+    bucket = await _bucket_attributes(call)
     if public_access_block.ATTRIBUTE not in bucket:
         raise _missing(call, "NoSuchPublicAccessBlockConfiguration")
-    settings = zip(SWITCHES, block_of(bucket), strict=True)
-    elements = "".join(element(name, _flag(enabled)) for name, enabled in settings)
+    settings = zip(PUBLIC_BLOCK_ELEMENTS, public_access_block_of(bucket), strict=True)
+    elements = "".join(element(name, _xml_bool(enabled)) for name, enabled in settings)
     return xml_response(document("PublicAccessBlockConfiguration", elements))
 
 
 async def put_public_access_block(call: Call) -> Response:
     """Handle PutPublicAccessBlock. It sets all four settings, and omitted ones are off."""
-    node = await call.document("PublicAccessBlockConfiguration")
+    node = await call.read_document("PublicAccessBlockConfiguration")
     if not node.children:
         raise S3Error("InvalidRequest", "Must specify at least one configuration.")
-    if any(child.name not in SWITCHES for child in node.children):
+    if any(child.name not in PUBLIC_BLOCK_ELEMENTS for child in node.children):
         raise S3Error("MalformedXML")
-    flags = [(node.value(name) or "false").strip().lower() for name in SWITCHES]
+    flags = [(node.value(name) or "false").strip().lower() for name in PUBLIC_BLOCK_ELEMENTS]
     if not {"true", "false"}.issuperset(flags):
         raise S3Error("MalformedXML")
-    block = PublicBlock(*(text == "true" for text in flags))
-    await _set(call, {public_access_block.ATTRIBUTE: block.encoded()})
+    block = PublicAccessBlock(*(text == "true" for text in flags))
+    await _update_bucket(call, {public_access_block.ATTRIBUTE: block.encoded()})
     return Response(200)
 
 
 async def delete_public_access_block(call: Call) -> Response:
     """Handle DeletePublicAccessBlock."""
-    await _set(call, {public_access_block.ATTRIBUTE: None})
+    await _update_bucket(call, {public_access_block.ATTRIBUTE: None})
     return Response(204)

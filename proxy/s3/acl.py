@@ -23,8 +23,8 @@ GRANT_HEADERS = {
     b"x-amz-grant-write-acp": acl.WRITE_ACP,
 }
 # This canned ACL applies only to Amazon's own servers.
-NOT_BUILT = frozenset({"aws-exec-read"})
-_INSTANCE = "http://www.w3.org/2001/XMLSchema-instance"
+UNSUPPORTED_CANNED_ACLS = frozenset({"aws-exec-read"})
+_XSI_NAMESPACE = "http://www.w3.org/2001/XMLSchema-instance"
 _KINDS = {"ID": "id", "URI": "uri", "EmailAddress": "emailAddress"}
 
 
@@ -39,7 +39,7 @@ def has_headers(headers: Mapping[bytes, bytes]) -> bool:
     return CANNED_HEADER in headers or not GRANT_HEADERS.keys().isdisjoint(headers)
 
 
-def of_headers(headers: Mapping[bytes, bytes], owner: str, bucket_owner: str) -> Grants:
+def parse_headers(headers: Mapping[bytes, bytes], owner: str, bucket_owner: str) -> Grants:
     """Parse a request's ACL headers for a resource of account `owner`.
 
     Raise S3Error or Refused if they are invalid.
@@ -50,12 +50,12 @@ def of_headers(headers: Mapping[bytes, bytes], owner: str, bucket_owner: str) ->
         if name in headers
     }
     if CANNED_HEADER not in headers:
-        return acl.of_headers(header_grants)
+        return acl.parse_headers(header_grants)
     if header_grants:
         text = "Specifying both Canned ACLs and Header Grants is not allowed"
         raise S3Error("InvalidRequest", text)
     name = canned_of(headers)
-    if name in NOT_BUILT:
+    if name in UNSUPPORTED_CANNED_ACLS:
         raise not_implemented(CANNED_HEADER.decode())
     grants = acl.canned(name, owner, bucket_owner)
     if grants is None:
@@ -63,22 +63,22 @@ def of_headers(headers: Mapping[bytes, bytes], owner: str, bucket_owner: str) ->
     return grants
 
 
-def of_document(policy: Node, owner: str) -> Grants:
+def parse_document(policy: Node, owner: str) -> Grants:
     """Parse an `<AccessControlPolicy>` for a resource of account `owner`.
 
     Raises:
         S3Error: MalformedACLError, or AccessDenied if the document changes the owner.
-        Refused: A grantee is invalid, as in `acl.grantee`.
+        Refused: A grantee is invalid, as in `acl.resolve_grantee`.
     """
     owner_node, list_node = policy.one("Owner"), policy.one("AccessControlList")
     if owner_node is None or list_node is None or len(policy.children) != 2:
         raise S3Error("MalformedACLError")
     if owner_node.only("ID", "DisplayName").value("ID") != canonical_id(owner):
         raise S3Error("AccessDenied", "The owner of a bucket or an object cannot be changed.")
-    return acl.checked([_grant(node) for node in list_node.children])
+    return acl.validate_grants([_parse_grant(node) for node in list_node.children])
 
 
-def _grant(node: Node) -> Grant:
+def _parse_grant(node: Node) -> Grant:
     node.only("Grantee", "Permission")
     grantee, permission = node.one("Grantee"), node.value("Permission")
     if node.name != "Grant" or grantee is None or permission not in acl.PERMISSIONS:
@@ -86,7 +86,7 @@ def _grant(node: Node) -> Grant:
     identifiers = [child for child in grantee.children if child.name != "DisplayName"]
     if len(identifiers) != 1 or identifiers[0].name not in _KINDS:
         raise S3Error("MalformedACLError")
-    return Grant(acl.grantee(_KINDS[identifiers[0].name], identifiers[0].text), permission)
+    return Grant(acl.resolve_grantee(_KINDS[identifiers[0].name], identifiers[0].text), permission)
 
 
 def render(grants: Grants, owner: str, name: str = "") -> bytes:
@@ -97,7 +97,7 @@ def render(grants: Grants, owner: str, name: str = "") -> bytes:
     owner_id = canonical_id(owner)
     owner_xml = element("ID", owner_id) + (element("DisplayName", name) if name else "")
     rendered = "".join(
-        _rendered(grant, owner_xml if grant.grantee == owner_id else "") for grant in grants
+        _render_grant(grant, owner_xml if grant.grantee == owner_id else "") for grant in grants
     )
     return document(
         "AccessControlPolicy",
@@ -105,12 +105,12 @@ def render(grants: Grants, owner: str, name: str = "") -> bytes:
     )
 
 
-def _rendered(grant: Grant, identity_xml: str) -> str:
+def _render_grant(grant: Grant, identity_xml: str) -> str:
     kind = "CanonicalUser"
     if grant.grantee in acl.GROUP_URIS:
         kind, identity_xml = "Group", element("URI", acl.GROUP_URIS[grant.grantee])
     grantee_xml = identity_xml or element("ID", grant.grantee)
     return (
-        f'<Grant><Grantee xmlns:xsi="{_INSTANCE}" xsi:type="{kind}">{grantee_xml}</Grantee>'
+        f'<Grant><Grantee xmlns:xsi="{_XSI_NAMESPACE}" xsi:type="{kind}">{grantee_xml}</Grantee>'
         f"{element('Permission', grant.permission)}</Grant>"
     )

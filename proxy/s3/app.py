@@ -21,7 +21,7 @@ from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.http.server import Request, Response
 from proxy.authenticator import Authenticator
-from proxy.bucket_directory import BucketLocation, Directory
+from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.caller import ANONYMOUS_IDENTITY, AccessKey, Identity
 from proxy.quota import Quotas
 from proxy.s3 import (
@@ -46,9 +46,9 @@ from proxy.s3 import (
     website_endpoint,
 )
 from proxy.s3 import object as object_
-from proxy.s3.authorization import allow
+from proxy.s3.authorization import authorize_operation
 from proxy.s3.call import XML_TYPE, Call
-from proxy.s3.errors import S3Error, of_failure
+from proxy.s3.errors import S3Error, to_s3_error
 from proxy.s3.route import (
     BUCKET,
     OPERATIONS,
@@ -60,8 +60,8 @@ from proxy.s3.route import (
     query_pairs,
     target_of,
 )
-from proxy.s3.sigv4 import Message, Verified, with_query
-from proxy.s3.storage_class import Policies
+from proxy.s3.sigv4 import Message, Verified, merge_query_headers
+from proxy.s3.storage_class import PolicyByClass
 from proxy.s3.versioning import marker_headers
 from proxy.s3.xml import error_document
 from proxy.traffic import BUCKET_CONTEXT_KEY
@@ -72,10 +72,10 @@ log = logging.getLogger("ringstack.s3")
 Handler = Callable[[Call], Awaitable[Response]]
 HOSTS_MAX = 1024
 # Headers that policy conditions may use for any request.
-SENDER = (b"referer", b"user-agent")
+CONDITION_HEADERS = (b"referer", b"user-agent")
 # Pages of all buckets share one origin. A page must not find the response to another page's signed
 # request in the browser cache.
-SIGNER_ONLY = ("Vary", "Authorization")
+VARY_AUTHORIZATION = ("Vary", "Authorization")
 
 
 def _handlers() -> dict[str, Handler]:
@@ -146,11 +146,11 @@ def _handlers() -> dict[str, Handler]:
         "AbortMultipartUpload": multipart.abort_upload,
     }
     for name, operation in OPERATIONS.items():
-        if name in bucket.ABSENT:
-            table[name] = partial(bucket.absent, operation=name)
-        elif name in bucket.EMPTY:
-            table[name] = partial(bucket.empty, operation=name)
-        elif name in bucket.SETTINGS:
+        if name in bucket.UNSET_ERROR_CODES:
+            table[name] = partial(bucket.get_unset, operation=name)
+        elif name in bucket.DEFAULT_DOCUMENTS:
+            table[name] = partial(bucket.get_default, operation=name)
+        elif name in bucket.DEFAULT_ONLY_OPERATIONS:
             table[name] = partial(bucket.accept_default, operation=name)
         elif operation.built and operation.method == "DELETE" and name not in table:
             table[name] = partial(bucket.delete_unset, operation=name)
@@ -164,7 +164,7 @@ class S3Api:
     """The S3 API over one store.
 
     `domains` lists the domains for virtual-hosted-style bucket addressing. `classes` is the result
-    of `storage_class.checked`.
+    of `storage_class.validate_mapping`.
     """
 
     def __init__(
@@ -175,11 +175,11 @@ class S3Api:
         *,
         region: str = "us-east-1",
         domains: Sequence[str] = ("localhost", "s3.localhost"),
-        classes: Policies = MappingProxyType({}),
+        classes: PolicyByClass = MappingProxyType({}),
     ) -> None:
         self._store = encryption.s3_view(store)
-        self._directory = Directory(env, store)
-        self._cross_origin = cors_handlers.CrossOrigin(self._directory)
+        self._directory = BucketDirectory(env, store)
+        self._cross_origin = cors_handlers.CorsHandler(self._directory)
         self._quotas = Quotas(store)
         self._env = env
         self._authenticator = authenticator
@@ -189,7 +189,7 @@ class S3Api:
         self._hosts: dict[bytes, str] = {}
         self._websites = website_endpoint.WebsiteEndpoint(
             self._directory,
-            self._call,
+            self._new_call,
             region=region,
             domains=self._domains,
         )
@@ -205,7 +205,7 @@ class S3Api:
             request.context["id"] = request_id
         host, host_id = request.headers.get(b"host", b""), _host_id(request_id)
         website = ""
-        if website_endpoint.MARK in host:
+        if website_endpoint.HOST_MARKER in host:
             website = self._websites.bucket_of(self._host(host))
         if website:
             ids = (("RequestId", request_id), ("HostId", host_id))
@@ -225,14 +225,14 @@ class S3Api:
                 request, S3Error("NoSuchKey", headers=headers), request_id
             )
         except (Refused, Unavailable) as error:
-            response = self._error_response(request, of_failure(error), request_id)
+            response = self._error_response(request, to_s3_error(error), request_id)
         except Exception:
             log.exception("%s %s failed (%s)", request.method, request.path, request_id)
             response = self._error_response(request, S3Error("InternalError"), request_id)
         if b"origin" in request.headers and request.method != "OPTIONS":
             response.headers += await self._cors_headers(request)
         if b"sec-fetch-site" in request.headers and b"authorization" in request.headers:
-            response.headers.append(SIGNER_ONLY)
+            response.headers.append(VARY_AUTHORIZATION)
         return response
 
     async def _handle(self, request: Request) -> Response:
@@ -249,21 +249,21 @@ class S3Api:
         headers: Mapping[bytes, bytes] = request.headers
         if authenticated is None:
             if request.method == "POST" and not request.query and post.is_form(headers):
-                return await self._form(request)
+                return await self._handle_form(request)
             verified, identity = sigv4.unsigned(headers), ANONYMOUS_IDENTITY
         else:
             verified, identity = authenticated[0], authenticated[1].identity
         if verified.signed.presigned:
-            headers = with_query(headers, pairs)
+            headers = merge_query_headers(headers, pairs)
         if control.is_control_request(request.path, request.headers):
-            return await self._control(request, identity, verified, pairs)
+            return await self._handle_control(request, identity, verified, pairs)
         query = parameters(pairs)
         target = self._target(request)
         operation = operation_of(request.method, target.level, query, headers)
         metadata.check_supported(headers)
-        call = self._call(request, target, identity, verified)
+        call = self._new_call(request, target, identity, verified)
         call.query, call.headers = query, headers
-        call.store = encryption.store_of(self._store, operation, headers)
+        call.store = encryption.store_for_request(self._store, operation, headers)
         if operation != "CreateBucket" and target.bucket:
             call.location = await self._locate_bucket(target.bucket, identity)
             call.bucket = call.location.name
@@ -273,10 +273,10 @@ class S3Api:
         owner = headers.get(b"x-amz-expected-bucket-owner")
         if owner is not None:
             await call.check_owner(owner)
-        await allow(call, operation)
+        await authorize_operation(call, operation)
         return await HANDLERS[operation](call)
 
-    async def _control(
+    async def _handle_control(
         self,
         request: Request,
         identity: Identity,
@@ -285,16 +285,16 @@ class S3Api:
     ) -> Response:
         """Handle a request of the S3 Control API."""
         operation, target = control.operation_of(request.method, request.path)
-        call = self._call(request, target, identity, verified)
+        call = self._new_call(request, target, identity, verified)
         call.headers = request.headers
         call.location = await self._locate_bucket(target.bucket, identity)
         call.bucket = call.location.name
         request.context[BUCKET_CONTEXT_KEY] = call.location.account, call.bucket
-        await call.check_owner(request.headers[control.ACCOUNT])
-        await allow(call, operation.action)
+        await call.check_owner(request.headers[control.ACCOUNT_HEADER])
+        await authorize_operation(call, operation.action)
         return await operation.handle(call, pairs)
 
-    def _call(
+    def _new_call(
         self, request: Request, target: Target, identity: Identity, verified: Verified
     ) -> Call:
         """Build the `Call` for a request, without resolving its bucket."""
@@ -311,9 +311,11 @@ class S3Api:
         call.method = request.method
         call.peer = request.peer
         call.region = self._region
-        call.classes = self._classes
+        call.storage_classes = self._classes
         call.base_url, call.tls_version = request.site, request.tls_version
-        call.headers = {name: request.headers[name] for name in SENDER if name in request.headers}
+        call.headers = {
+            name: request.headers[name] for name in CONDITION_HEADERS if name in request.headers
+        }
         call.body = request.body
         return call
 
@@ -324,7 +326,7 @@ class S3Api:
             raise S3Error("NoSuchBucket")
         return location
 
-    async def _form(self, request: Request) -> Response:
+    async def _handle_form(self, request: Request) -> Response:
         """Handle a browser form upload, which carries its own signature."""
         target = self._target(request)
         if target.level != BUCKET:
@@ -332,16 +334,16 @@ class S3Api:
 
         async def call_of(identity: Identity, key: str) -> Call:
             verified = sigv4.unsigned(request.headers)
-            call = self._call(request, target._replace(key=key), identity, verified)
+            call = self._new_call(request, target._replace(key=key), identity, verified)
             call.location = await self._locate_bucket(target.bucket, identity)
             call.bucket = call.location.name
             request.context[BUCKET_CONTEXT_KEY] = call.location.account, call.bucket
             return call
 
-        upload = post.Upload(
+        upload = post.FormUpload(
             call_of,
             self._env,
-            self._key_of,
+            self._lookup_key,
             self._region,
             target.bucket,
             request.body,
@@ -370,7 +372,7 @@ class S3Api:
                 return ""
             access = signed.scope.access_key if signed else ""
         try:
-            key = await self._key_of(access, message.token) if access else None
+            key = await self._lookup_key(access, message.token) if access else None
         except S3Error:  # The temporary key has expired.
             return ""
         return key.identity.account if key else ""
@@ -386,7 +388,7 @@ class S3Api:
         """
         now_s = self._env.wall_us() // 1_000_000
         if sigv2.is_used(message):
-            key = await self._key_of(sigv2.access_key_of(message), message.token)
+            key = await self._lookup_key(sigv2.access_key_of(message), message.token)
             host = self._host(message.headers.get(b"host", b""))
             verified = sigv2.verify(
                 message,
@@ -398,7 +400,7 @@ class S3Api:
             signed = sigv4.parse(message)
             if signed is None:
                 return None
-            key = await self._key_of(signed.scope.access_key, message.token)
+            key = await self._lookup_key(signed.scope.access_key, message.token)
             verified = sigv4.verify(
                 message,
                 signed,
@@ -409,7 +411,7 @@ class S3Api:
         assert key is not None, "a signature without a secret never verifies"
         return verified, key
 
-    async def _key_of(self, access: str, token: str) -> AccessKey | None:
+    async def _lookup_key(self, access: str, token: str) -> AccessKey | None:
         """Look up an access key, or return None if it is unknown or not valid text.
 
         Raise InvalidToken or ExpiredToken for a bad session token.
@@ -419,7 +421,7 @@ class S3Api:
         key = await self._authenticator.access_key(access, token)
         if key is None and token:
             raise S3Error("InvalidToken")
-        if key is not None and key.ends_us and self._env.wall_us() >= key.ends_us:
+        if key is not None and key.expires_us and self._env.wall_us() >= key.expires_us:
             raise S3Error("ExpiredToken")
         return key
 
@@ -435,7 +437,7 @@ class S3Api:
                 self._hosts[header] = host
         return host
 
-    def _subject(self, request: Request, code: str) -> tuple[tuple[str, str], ...]:
+    def _resource_fields(self, request: Request, code: str) -> tuple[tuple[str, str], ...]:
         """Return the error fields that identify the resource, for codes that have them."""
         if code == "NoSuchKey":
             return (("Key", self._target(request).key),)
@@ -455,7 +457,7 @@ class S3Api:
         if request.method == "HEAD":
             return Response(error.status, headers)
         wrapped = control.is_control_request(request.path, request.headers)
-        subject = () if wrapped or error.fields else self._subject(request, error.code)
+        subject = () if wrapped or error.fields else self._resource_fields(request, error.code)
         fields = (*error.fields, *subject, ("Resource", request.path))
         body = error_document(
             error.code, error.message, fields, request_id, _host_id(request_id), wrapped=wrapped

@@ -10,7 +10,7 @@ from proxy.s3.listing import KEYS_MAX
 from proxy.s3.object import render_checksum
 from proxy.s3.source import open_source
 from proxy.s3.storage_class import class_of
-from proxy.s3.versioning import headers_of, version_of
+from proxy.s3.versioning import version_headers, version_of
 from proxy.s3.xml import document, element
 from store.record import ObjectRecord, PartMark
 
@@ -29,7 +29,7 @@ async def get_object_attributes(call: Call) -> Response:
         checksum_xml = render_checksum(record.attributes, counted=False)
         parts.append(f"<Checksum>{checksum_xml}</Checksum>" if checksum_xml else "")
     if "ObjectParts" in requested and record.parts:
-        parts.append(_parts(call, record))
+        parts.append(_render_parts(call, record))
     if "StorageClass" in requested:
         parts.append(element("StorageClass", class_of(record.attributes)))
     if "ObjectSize" in requested:
@@ -38,7 +38,7 @@ async def get_object_attributes(call: Call) -> Response:
         document("GetObjectAttributesResponse", *parts),
         [
             ("Last-Modified", http_date(record.modified_us)),
-            *headers_of(call, source.stored_object.record),
+            *version_headers(call, source.stored_object.record),
         ],
     )
 
@@ -53,7 +53,7 @@ def _requested_attributes(call: Call) -> frozenset[str]:
     return names
 
 
-def _number(call: Call, name: bytes, default: int) -> int:
+def _number_header(call: Call, name: bytes, default: int) -> int:
     text = call.header(name)
     if text is None:
         return default
@@ -62,12 +62,12 @@ def _number(call: Call, name: bytes, default: int) -> int:
     return int(text)
 
 
-def _parts(call: Call, record: ObjectRecord) -> str:
+def _render_parts(call: Call, record: ObjectRecord) -> str:
     """Render `<ObjectParts>`. As in S3, parts are listed only if they have checksums."""
-    limit = min(_number(call, b"x-amz-max-parts", KEYS_MAX), KEYS_MAX)
-    marker = _number(call, b"x-amz-part-number-marker", 0)
+    limit = min(_number_header(call, b"x-amz-max-parts", KEYS_MAX), KEYS_MAX)
+    marker = _number_header(call, b"x-amz-part-number-marker", 0)
     total = element("PartsCount", len(record.parts))
-    stored_checksum = checksum.stored(record.attributes)
+    stored_checksum = checksum.stored_checksum_of(record.attributes)
     if stored_checksum is None:
         return f"<ObjectParts>{total}</ObjectParts>"
     rest = [part for part in record.parts if part.number > marker]
@@ -80,9 +80,9 @@ def _parts(call: Call, record: ObjectRecord) -> str:
         + element("IsTruncated", "true" if len(rest) > len(page) else "false")
     )
     tag = stored_checksum[0].tag
-    return f"<ObjectParts>{fields}{''.join(_part(part, tag) for part in page)}</ObjectParts>"
+    return f"<ObjectParts>{fields}{''.join(_render_part(part, tag) for part in page)}</ObjectParts>"
 
 
-def _part(part: PartMark, tag: str) -> str:
+def _render_part(part: PartMark, tag: str) -> str:
     value = element(tag, part.checksum) if part.checksum else ""
     return f"<Part>{element('PartNumber', part.number)}{element('Size', part.size)}{value}</Part>"

@@ -13,9 +13,9 @@ from core.errors import RingstackError
 from core.http.server import header_text
 from proxy import authorization
 from proxy.access import policy
-from proxy.access.actions import reads
+from proxy.access.actions import is_read_only
 from proxy.access.condition import UNKNOWN, request_tag_conditions
-from proxy.access.decision import OF_UPLOADER, TAGS_ATTRIBUTE, decide
+from proxy.access.decision import INITIATOR_ACTIONS, TAGS_ATTRIBUTE, decide
 from proxy.authorization import (
     LISTING_UNKNOWN,
     AccessRequester,
@@ -28,7 +28,7 @@ from proxy.authorization import (
     write_context,
 )
 from proxy.bucket_directory import BucketLocation
-from proxy.encryption.envelope import name_of
+from proxy.encryption.envelope import kms_key_name
 from proxy.s3 import lock, upload
 from proxy.s3.call import Call
 from proxy.s3.condition import reveals_object
@@ -80,14 +80,14 @@ ACTIONS = {
     "ListParts": "ListMultipartUploadParts",
 }
 # Operations that their handlers authorize, per object or after parsing the request document.
-UNDECIDED = frozenset(
+AUTHORIZED_BY_HANDLER = frozenset(
     {
         "CreateBucket", "DeleteObjects", "PutObjectTagging", "PutObjectRetention",
         "PutObjectLegalHold",
     }
 )  # fmt: skip
 # Actions that have a different name when the request names a version.
-OF_VERSIONS = frozenset(
+VERSIONED_ACTIONS = frozenset(
     {
         "GetObject", "DeleteObject", "GetObjectAcl", "PutObjectAcl", "GetObjectTagging",
         "PutObjectTagging", "DeleteObjectTagging", "GetObjectAttributes",
@@ -102,7 +102,7 @@ TAKES_VERSION = frozenset(
 )  # fmt: skip
 BEFORE_COMPLETION = frozenset({"CreateMultipartUpload", "UploadPart", "UploadPartCopy"})
 CONTINUES_UPLOAD = frozenset({"UploadPart", "UploadPartCopy", "CompleteMultipartUpload"})
-CHANGES = frozenset({"PutObject", "DeleteObject", "DeleteObjectVersion"})
+WRITE_ACTIONS = frozenset({"PutObject", "DeleteObject", "DeleteObjectVersion"})
 _CONDITION_HEADERS = (b"x-amz-",)
 LISTING = "s3:ListBucket"
 KEY_ID = "s3:x-amz-server-side-encryption-aws-kms-key-id"
@@ -111,10 +111,10 @@ ConditionValues = Mapping[str, Sequence[str]]
 _Value = TypeVar("_Value")
 
 
-async def allow(call: Call, operation: str) -> None:
+async def authorize_operation(call: Call, operation: str) -> None:
     """Raise AccessDenied unless the caller may perform the operation."""
-    if operation not in UNDECIDED:
-        await _allow(call, operation)
+    if operation not in AUTHORIZED_BY_HANDLER:
+        await _authorize_operation(call, operation)
 
 
 async def authorize_with_body(
@@ -131,14 +131,14 @@ async def authorize_with_body(
     try:
         parsed = await reading
     except RingstackError:
-        await _allow(call, operation)
+        await _authorize_operation(call, operation)
         raise
     call.condition_values = extract_conditions(parsed)
-    await _allow(call, operation)
+    await _authorize_operation(call, operation)
     return parsed
 
 
-async def _allow(call: Call, operation: str) -> None:
+async def _authorize_operation(call: Call, operation: str) -> None:
     identity, location = call.identity, call.location
     if (
         identity.operator
@@ -149,15 +149,15 @@ async def _allow(call: Call, operation: str) -> None:
         return
     name = ACTIONS.get(operation, operation)
     version_id = None
-    if name in OF_VERSIONS or name in TAKES_VERSION:
+    if name in VERSIONED_ACTIONS or name in TAKES_VERSION:
         version_id = version_of(call.query)
-        if version_id is not None and name in OF_VERSIONS:
+        if version_id is not None and name in VERSIONED_ACTIONS:
             name = name.replace("Object", "ObjectVersion", 1)
     action = "s3:" + name
-    if action in OF_UPLOADER:
+    if action in INITIATOR_ACTIONS:
         await require(call, action, location, _upload_of(call))
         return
-    if name in CHANGES and has_policy(identity, location.attributes):
+    if name in WRITE_ACTIONS and has_policy(identity, location.attributes):
         call.condition_values = {
             **call.condition_values,
             **await _write_values(call, operation, name),
@@ -165,7 +165,7 @@ async def _allow(call: Call, operation: str) -> None:
     await require_addressed(call, action, version_id)
     if name == "PutObject" and b"x-amz-tagging" in call.headers:
         await require_addressed(call, "s3:PutObjectTagging")
-    if name in CHANGES and reveals_object(call.headers):
+    if name in WRITE_ACTIONS and reveals_object(call.headers):
         read = "s3:GetObject" if version_id is None else "s3:GetObjectVersion"
         await require_addressed(call, read, version_id)
     if name.endswith("Attributes"):  # The attributes reveal the object's content.
@@ -219,7 +219,7 @@ async def require(
     `extra` has condition values that apply only to this target.
 
     Returns:
-        The result for `at_commit`, or None if the caller's role alone allows the action.
+        The result for `commit_check`, or None if the caller's role alone allows the action.
 
     Raises:
         S3Error: AccessDenied, or NoSuchKey for a read of a missing key that the caller may list.
@@ -230,7 +230,7 @@ async def require(
         return None
 
     def context() -> ConditionValues:
-        values = {**context_of(call, target.version_id), **(extra or {})}
+        values = {**request_context(call, target.version_id), **(extra or {})}
         # A request for an object cannot choose the prefix of a dynamic large object's listing.
         return {**values, **LISTING_UNKNOWN} if action == LISTING and call.key else values
 
@@ -239,7 +239,7 @@ async def require(
         return result
     where = target.where
     if (
-        reads(action)
+        is_read_only(action)
         and where.name
         and where.space == OBJECTS
         and await _may_list(call, location, where)
@@ -276,7 +276,7 @@ async def _may_list(call: Call, location: BucketLocation, where: ObjectName) -> 
         return True
 
     def context() -> ConditionValues:
-        return {**context_of(call), **LISTING_UNKNOWN, "s3:prefix": (where.name,)}
+        return {**request_context(call), **LISTING_UNKNOWN, "s3:prefix": (where.name,)}
 
     bucket = Snapshot(call.store, where._replace(name=""))
     return (
@@ -284,7 +284,7 @@ async def _may_list(call: Call, location: BucketLocation, where: ObjectName) -> 
     ).allowed
 
 
-async def may(call: Call, action: str, version: bytes | None = None) -> bool:
+async def is_allowed(call: Call, action: str, version: bytes | None = None) -> bool:
     """Return True if the caller may perform an action on the addressed object."""
     try:
         await require(call, action, call.location, call.snapshot(version))
@@ -297,7 +297,7 @@ def _requester(call: Call, context: Callable[[], ConditionValues]) -> AccessRequ
     return AccessRequester(call.identity, call.header(b"referer") or "", context, call.accounts)
 
 
-def at_commit(
+def commit_check(
     results: Iterable[AuthorizationResult | None], check: Check | None = None
 ) -> Check | None:
     """Return a write condition that re-checks `results` and then runs `check`."""
@@ -306,7 +306,7 @@ def at_commit(
 
 def reauthorize(call: Call, record: ObjectRecord | None) -> None:
     """Raise AccessDenied unless the request may change this record."""
-    check = at_commit(call.authorizations)
+    check = commit_check(call.authorizations)
     if check is not None:
         check(record)
 
@@ -315,11 +315,11 @@ def _denied() -> S3Error:
     return S3Error("AccessDenied")
 
 
-def check_acl_of_new(call: Call, attributes: Mapping[str, str]) -> None:
+def check_new_object_acl(call: Call, attributes: Mapping[str, str]) -> None:
     """Raise AccessDenied unless the caller may set the ACL of a new object."""
     if not call.authorizations:
         return  # The caller's role allows every action in this bucket.
-    write, bucket = call.authorizations[0].request, call.settings
+    write, bucket = call.authorizations[0].request, call.bucket_attributes
     decision = decide(write._replace(action="s3:PutObjectAcl"), bucket, attributes)
     if decision.allowed:
         return
@@ -333,20 +333,20 @@ def check_acl_of_new(call: Call, attributes: Mapping[str, str]) -> None:
 def _header_values(headers: Mapping[str, str]) -> dict[str, Sequence[str]]:
     values: dict[str, Sequence[str]] = {f"s3:{name}": (text,) for name, text in headers.items()}
     if KEY_ID in values:
-        key_name = name_of(values[KEY_ID][0])
+        key_name = kms_key_name(values[KEY_ID][0])
         # All three forms identify the same key.
         values[KEY_ID] = (*values[KEY_ID], key_name, f"alias/{key_name}")
     return values
 
 
-def context_of(call: Call, version: bytes | None = None) -> dict[str, Sequence[str]]:
+def request_context(call: Call, version: bytes | None = None) -> dict[str, Sequence[str]]:
     """Return a request's condition values, by lower-case key.
 
     `version` is the addressed object version, if any.
     """
     now_us = call.env.wall_us()
     values: dict[str, Sequence[str]] = {}
-    values |= authorization.context_of(
+    values |= authorization.common_context(
         now_us,
         call.peer,
         is_secure=call.base_url.startswith("https:"),
@@ -405,6 +405,6 @@ def _lock_conditions(call: Call, now_us: int) -> ConditionValues:
     Invalid headers are ignored here and rejected by the handler.
     """
     try:
-        return lock.condition_values(lock.of_headers(call.headers, now_us), now_us)
+        return lock.condition_values(lock.parse_headers(call.headers, now_us), now_us)
     except S3Error:
         return {}

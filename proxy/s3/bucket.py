@@ -27,13 +27,13 @@ from store.versions import ATTRIBUTE, ENABLED
 
 BUCKETS_MAX = 10_000
 _NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]\Z")
-_RESERVED_STARTS = ("xn--", "sthree-", "amzn-s3-demo-")
-_RESERVED_ENDS = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
+_RESERVED_PREFIXES = ("xn--", "sthree-", "amzn-s3-demo-")
+_RESERVED_SUFFIXES = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
 DEFAULT_REGION = "us-east-1"
 _REGION = re.compile(r"[a-z]{2}(-[a-z]+)+-\d\Z|EU\Z")
 
 # Optional settings of a new bucket, and the action that each requires.
-OF_NEW = {
+INITIAL_SETTING_ACTIONS = {
     acl.ATTRIBUTE: "s3:PutBucketAcl",
     ownership.ATTRIBUTE: "s3:PutBucketOwnershipControls",
     tagging.ATTRIBUTE: "s3:PutBucketTagging",
@@ -42,11 +42,11 @@ OF_NEW = {
 }
 
 # Error codes for a GET of a configuration that was never set.
-ABSENT = {
+UNSET_ERROR_CODES = {
     "GetBucketReplication": "ReplicationConfigurationNotFoundError",
 }
 # Empty or nearly empty documents that represent a default configuration.
-EMPTY = {
+DEFAULT_DOCUMENTS = {
     "GetBucketAccelerateConfiguration": document("AccelerateConfiguration"),
     "GetBucketLogging": document("BucketLoggingStatus"),
     "GetBucketNotificationConfiguration": document("NotificationConfiguration"),
@@ -55,7 +55,7 @@ EMPTY = {
     ),
 }
 # Operations that accept only the default value, with the root element of their document.
-SETTINGS = {
+DEFAULT_ONLY_OPERATIONS = {
     "PutBucketLogging": "BucketLoggingStatus",
     "PutBucketNotificationConfiguration": "NotificationConfiguration",
     "PutBucketRequestPayment": "RequestPaymentConfiguration",
@@ -68,8 +68,8 @@ def check_name(name: str) -> None:
         _NAME.match(name) is not None
         # Each label must be a valid DNS label.
         and not any(pair in name for pair in ("..", ".-", "-."))
-        and not name.startswith(_RESERVED_STARTS)
-        and not name.endswith(_RESERVED_ENDS)
+        and not name.startswith(_RESERVED_PREFIXES)
+        and not name.endswith(_RESERVED_SUFFIXES)
         and not _is_address(name)
     )
     if not is_valid:
@@ -95,7 +95,7 @@ async def list_buckets(call: Call) -> Response:
     page = await call.store.list_containers(
         call.account, ListQuery(prefix=prefix, marker=marker, limit=limit)
     )
-    rows = [_bucket(call, row.info) for row in page.rows if row.info is not None]
+    rows = [_render_bucket(call, row.info) for row in page.rows if row.info is not None]
     if region != call.region:
         rows = []
     more = ""
@@ -112,7 +112,7 @@ async def list_buckets(call: Call) -> Response:
     )
 
 
-def _bucket(call: Call, info: ContainerInfo) -> str:
+def _render_bucket(call: Call, info: ContainerInfo) -> str:
     created = xml_date(info.record.created_us)
     fields = element("Name", info.name) + element("CreationDate", created)
     return f"<Bucket>{fields}{element('BucketRegion', call.region)}</Bucket>"
@@ -130,14 +130,14 @@ def _limit(text: str | None) -> int:
 
 async def create_bucket(call: Call) -> Response:
     """Handle CreateBucket. As in S3, recreating an owned bucket succeeds in us-east-1."""
-    has_policies = call.identity.holder.policies is not None
+    has_policies = call.identity.iam.policies is not None
     if not call.identity.operator and not has_policies:
         raise S3Error("AccessDenied")
     check_name(call.bucket)
-    access_attributes = access.of_new_bucket(call.headers, call.account)
+    access_attributes = access.new_bucket_attributes(call.headers, call.account)
     change: dict[str, str | None] = {}
     if call.body.length != 0:
-        change = await _configuration(call)
+        change = await _parse_configuration(call)
     is_locking = call.headers.get(b"x-amz-bucket-object-lock-enabled", b"").lower() == b"true"
     if is_locking:
         change |= {
@@ -161,12 +161,17 @@ async def _check_may_create(call: Call, settings: Mapping[str, str | None]) -> N
 
     Each initial setting needs an additional permission.
     """
-    required_actions = ["s3:CreateBucket", *(OF_NEW[name] for name in OF_NEW if name in settings)]
+    required_actions = [
+        "s3:CreateBucket",
+        *(INITIAL_SETTING_ACTIONS[name] for name in INITIAL_SETTING_ACTIONS if name in settings),
+    ]
     for action in required_actions:
         await require_addressed(call, action)
 
 
-async def _create(call: Call, change: dict[str, str | None], access_attributes: dict[str, str]) -> bool:
+async def _create(
+    call: Call, change: dict[str, str | None], access_attributes: dict[str, str]
+) -> bool:
     """Create the container and return True if it is new. An existing one is unchanged."""
     is_locking = object_lock.BUCKET in change
     try:
@@ -186,10 +191,10 @@ async def _create(call: Call, change: dict[str, str | None], access_attributes: 
         return False
 
 
-async def _configuration(call: Call) -> dict[str, str | None]:
+async def _parse_configuration(call: Call) -> dict[str, str | None]:
     """Return the attributes from the CreateBucket body, which may be empty."""
     try:
-        node = await call.document("CreateBucketConfiguration")
+        node = await call.read_document("CreateBucketConfiguration")
     except S3Error as error:
         if error.code == "MissingRequestBodyError":
             return {}
@@ -212,7 +217,7 @@ async def _configuration(call: Call) -> dict[str, str | None]:
     if tags is None:
         return {}
     pairs = [(tag.value("Key") or "", tag.value("Value") or "") for tag in tags.all("Tag")]
-    encoded_tags = tagging.encoded(tagging.checked(pairs, tagging.BUCKET_TAGS_MAX))
+    encoded_tags = tagging.encode(tagging.validate(pairs, tagging.BUCKET_TAGS_MAX))
     return {tagging.ATTRIBUTE: encoded_tags} if encoded_tags else {}
 
 
@@ -227,7 +232,7 @@ async def delete_bucket(call: Call) -> Response:
     try:
         await call.directory.delete(call.bucket, call.account)
     except Conflict as error:
-        if error.code != "ContainerNotEmpty" or ATTRIBUTE not in call.settings:
+        if error.code != "ContainerNotEmpty" or ATTRIBUTE not in call.bucket_attributes:
             raise
         message = (
             "The bucket you tried to delete is not empty. You must delete all versions in the "
@@ -255,7 +260,9 @@ async def get_bucket_tagging(call: Call) -> Response:
 
 async def put_bucket_tagging(call: Call) -> Response:
     """Handle PutBucketTagging."""
-    encoded_tags = tagging.of_document(await call.document("Tagging"), tagging.BUCKET_TAGS_MAX)
+    encoded_tags = tagging.parse_document(
+        await call.read_document("Tagging"), tagging.BUCKET_TAGS_MAX
+    )
     await call.store.update_container(
         call.account, call.bucket, {tagging.ATTRIBUTE: encoded_tags or None}
     )
@@ -282,7 +289,9 @@ async def put_bucket_lifecycle(call: Call) -> Response:
     """Handle PutBucketLifecycleConfiguration, which replaces all rules."""
     await call.store.get_container(call.account, call.bucket)
     new_ids = iter(lambda: call.env.random_bytes(16).hex(), "")
-    rules = lifecycle_xml.of_document(await call.document("LifecycleConfiguration"), new_ids)
+    rules = lifecycle_xml.parse_document(
+        await call.read_document("LifecycleConfiguration"), new_ids
+    )
     minimum = lifecycle.minimum_of_header(call.header(lifecycle.MINIMUM_HEADER.encode()))
     change = {
         lifecycle.ATTRIBUTE: lifecycle.encode_rules(rules),
@@ -302,16 +311,16 @@ async def delete_bucket_lifecycle(call: Call) -> Response:
     return Response(204)
 
 
-async def absent(call: Call, operation: str) -> Response:
+async def get_unset(call: Call, operation: str) -> Response:
     """Raise the "not found" error for a configuration that was never set."""
     await call.store.get_container(call.account, call.bucket)
-    raise S3Error(ABSENT[operation], fields=(("BucketName", call.bucket),))
+    raise S3Error(UNSET_ERROR_CODES[operation], fields=(("BucketName", call.bucket),))
 
 
-async def empty(call: Call, operation: str) -> Response:
+async def get_default(call: Call, operation: str) -> Response:
     """Return the default document of a configuration."""
     await call.store.get_container(call.account, call.bucket)
-    return xml_response(EMPTY[operation])
+    return xml_response(DEFAULT_DOCUMENTS[operation])
 
 
 async def accept_default(call: Call, operation: str) -> Response:
@@ -319,8 +328,8 @@ async def accept_default(call: Call, operation: str) -> Response:
 
     Clients send the default to turn a feature off. Other values raise NotImplemented.
     """
-    root = SETTINGS[operation]
-    node = await call.document(root)
+    root = DEFAULT_ONLY_OPERATIONS[operation]
+    node = await call.read_document(root)
     await call.store.get_container(call.account, call.bucket)
     if root == "RequestPaymentConfiguration":
         payer = node.value("Payer")

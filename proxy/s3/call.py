@@ -11,16 +11,16 @@ from core.env import Env
 from core.http.server import Body, Headers, Response, header_text
 from core.limits import MIB
 from proxy.access.principal import canonical_id, project_of
-from proxy.accounts import Accounts, Unknown
+from proxy.accounts import Accounts, NullAccounts
 from proxy.authorization import AuthorizationResult
-from proxy.bucket_directory import BucketLocation, Directory
+from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3.errors import S3Error
 from proxy.s3.payload import Payload
 from proxy.s3.route import Target
 from proxy.s3.sigv4 import Verified, iso_time
-from proxy.s3.storage_class import Policies
+from proxy.s3.storage_class import PolicyByClass
 from proxy.s3.xml import ELEMENTS_MAX, Node, parse
 from proxy.snapshot import Snapshot
 from store.contract import Store
@@ -28,7 +28,7 @@ from store.record import OBJECTS, ObjectName
 
 DOCUMENT_BYTES_MAX = 2 * MIB
 XML_TYPE = ("Content-Type", "application/xml")
-_NUMBER = re.compile(r"[0-9]{12}\Z")
+_ACCOUNT_NUMBER = re.compile(r"[0-9]{12}\Z")
 
 
 class Call:
@@ -41,7 +41,6 @@ class Call:
         "base_url",
         "body",
         "bucket",
-        "classes",
         "condition_values",
         "directory",
         "env",
@@ -54,6 +53,7 @@ class Call:
         "query",
         "quotas",
         "region",
+        "storage_classes",
         "store",
         "tls_version",
         "verified",
@@ -68,11 +68,11 @@ class Call:
         identity: Identity,
         verified: Verified,
         quotas: Quotas,
-        directory: Directory | None = None,
+        directory: BucketDirectory | None = None,
     ) -> None:
         self.store = store
-        self.directory = directory or Directory(env, store)
-        self.accounts: Accounts = Unknown()
+        self.directory = directory or BucketDirectory(env, store)
+        self.accounts: Accounts = NullAccounts()
         self.quotas = quotas
         self.env = env
         self.bucket, self.key = target
@@ -87,7 +87,7 @@ class Call:
         self.method = ""
         self.peer = ""  # The client's address.
         self.region = ""
-        self.classes: Policies = {}
+        self.storage_classes: PolicyByClass = {}
         self.base_url = ""  # The base URL by which the client reached the store.
         self.query: Mapping[str, str] = {}
         self.headers: Mapping[bytes, bytes] = {}
@@ -102,7 +102,7 @@ class Call:
         return self.location.account
 
     @property
-    def settings(self) -> Mapping[str, str]:
+    def bucket_attributes(self) -> Mapping[str, str]:
         """Attributes of the bucket, at most a second old."""
         return self.location.attributes
 
@@ -151,10 +151,10 @@ class Call:
         name = expected.decode("latin-1")
         if name in {account, canonical_id(account), project_of(account)}:
             return
-        if not _NUMBER.match(name) or name != await self.accounts.number_of(account):
+        if not _ACCOUNT_NUMBER.match(name) or name != await self.accounts.number_of(account):
             raise S3Error("AccessDenied")
 
-    async def document(
+    async def read_document(
         self,
         root: str,
         *,
@@ -169,12 +169,14 @@ class Call:
         Raises:
             S3Error: The XML is missing or malformed, or a digest does not match.
         """
-        data = await self.text(size_max=size_max, announced=announced)
+        data = await self.read_body(size_max=size_max, announced=announced)
         if not data.strip():
             raise S3Error("MissingRequestBodyError")
         return parse(data, root, elements_max=elements_max)
 
-    async def text(self, *, size_max: int = DOCUMENT_BYTES_MAX, announced: bool = True) -> bytes:
+    async def read_body(
+        self, *, size_max: int = DOCUMENT_BYTES_MAX, announced: bool = True
+    ) -> bytes:
         """Read the raw request body, checking its digests as `document` does."""
         payload = Payload(
             self.body, self.headers, self.verified, size_max=size_max, announced=announced

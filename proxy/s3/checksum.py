@@ -26,7 +26,7 @@ FULL_OBJECT = "FULL_OBJECT"
 HEADER_PREFIX = "x-amz-checksum-"
 ATTRIBUTE_PREFIX = "s3:checksum-"
 TYPE_ATTRIBUTE = "s3:checksum-type"
-_NOT_VALUES = frozenset(
+_NON_VALUE_HEADERS = frozenset(
     {b"x-amz-checksum-algorithm", b"x-amz-checksum-mode", b"x-amz-checksum-type"}
 )
 
@@ -91,12 +91,12 @@ class Algorithm(NamedTuple):
         return "Checksum" + self.name
 
 
-BOTH = (COMPOSITE, FULL_OBJECT)
+BOTH_TYPES = (COMPOSITE, FULL_OBJECT)
 ALGORITHMS: dict[str, Algorithm] = {
     algorithm.name: algorithm
     for algorithm in (
-        Algorithm("CRC32", lambda: _Crc(_CRC32, 4), 4, BOTH, _CRC32),
-        Algorithm("CRC32C", lambda: _Crc(_CRC32C, 4), 4, BOTH, _CRC32C),
+        Algorithm("CRC32", lambda: _Crc(_CRC32, 4), 4, BOTH_TYPES, _CRC32),
+        Algorithm("CRC32C", lambda: _Crc(_CRC32C, 4), 4, BOTH_TYPES, _CRC32C),
         Algorithm("CRC64NVME", lambda: _Crc(_CRC64NVME, 8), 8, (FULL_OBJECT,), _CRC64NVME),
         Algorithm("SHA1", lambda: hashlib.sha1(usedforsecurity=False), 20, (COMPOSITE,)),
         Algorithm("SHA256", hashlib.sha256, 32, (COMPOSITE,)),
@@ -146,14 +146,14 @@ def algorithm_by_name(name: str) -> Algorithm:
     return algorithm
 
 
-def of_headers(headers: Mapping[bytes, bytes]) -> tuple[Algorithm, str] | None:
+def parse_headers(headers: Mapping[bytes, bytes]) -> tuple[Algorithm, str] | None:
     """Return the algorithm and value of the `x-amz-checksum-*` header, or None.
 
     Raise InvalidRequest for an unknown algorithm or multiple headers.
     """
     header_checksum = None
     for name in headers:
-        if name.startswith(b"x-amz-checksum-") and name not in _NOT_VALUES:
+        if name.startswith(b"x-amz-checksum-") and name not in _NON_VALUE_HEADERS:
             algorithm = BY_HEADER.get(name)
             if algorithm is None or header_checksum is not None:
                 raise S3Error(
@@ -171,14 +171,14 @@ def requested_checksum(headers: Mapping[bytes, bytes]) -> RequestedChecksum | No
     Raise InvalidRequest if the headers are invalid or inconsistent.
     """
     trailer = headers.get(b"x-amz-trailer")
-    header_checksum = of_headers(headers)
+    header_checksum = parse_headers(headers)
     sdk_algorithm = headers.get(b"x-amz-sdk-checksum-algorithm")
     result = None
     if header_checksum is not None:
         algorithm, value = header_checksum
         result = RequestedChecksum(algorithm, check_value(algorithm, value), trailing=False)
     if trailer is not None:
-        result = _trailing(trailer, result)
+        result = _parse_trailer(trailer, result)
     if sdk_algorithm is not None:
         algorithm = algorithm_by_name(sdk_algorithm.decode("latin-1"))
         if result is None:
@@ -194,7 +194,7 @@ def requested_checksum(headers: Mapping[bytes, bytes]) -> RequestedChecksum | No
     return result
 
 
-def _trailing(trailer: bytes, requested: RequestedChecksum | None) -> RequestedChecksum | None:
+def _parse_trailer(trailer: bytes, requested: RequestedChecksum | None) -> RequestedChecksum | None:
     """Return the checksum that `x-amz-trailer` declares."""
     for part in trailer.lower().split(b","):
         name = part.strip()
@@ -221,7 +221,7 @@ def mismatch(algorithm: Algorithm) -> S3Error:
     )
 
 
-def stored(attributes: Mapping[str, str]) -> tuple[Algorithm, str, str] | None:
+def stored_checksum_of(attributes: Mapping[str, str]) -> tuple[Algorithm, str, str] | None:
     """Return the (algorithm, value, type) stored with an object, or None."""
     kind = attributes.get(TYPE_ATTRIBUTE)
     if kind is None:

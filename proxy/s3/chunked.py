@@ -33,7 +33,7 @@ _HEX_DIGITS = b"0123456789abcdefABCDEF"
 HEAD, DATA, DATA_END, TRAILER, DONE = "head", "data", "data-end", "trailer", "done"
 
 
-class Chain(NamedTuple):
+class SignatureChain(NamedTuple):
     """Inputs for chunk signatures: derived key, time, scope and seed signature."""
 
     key: bytes
@@ -46,7 +46,7 @@ class Decoder:
     """Decoder for one body. `length` is x-amz-decoded-content-length in bytes."""
 
     def __init__(
-        self, mode: str, length: int, *, chain: Chain | None, announced: frozenset[str]
+        self, mode: str, length: int, *, chain: SignatureChain | None, announced: frozenset[str]
     ) -> None:
         assert mode in MODES
         assert (chain is not None) == (mode != UNSIGNED_TRAILER)
@@ -54,16 +54,16 @@ class Decoder:
         self._chain = chain
         self._previous = "" if chain is None else chain.seed
         self._with_trailer = mode != SIGNED
-        self._announced = announced
-        self._left = length  # Decoded bytes still expected.
+        self._declared_trailers = announced
+        self._remaining = length  # Decoded bytes still expected.
         self._state = HEAD
         self._line = bytearray()
         self._chunk_left = 0
-        self._last = False  # The current chunk is the final, empty one.
+        self._is_last_chunk = False  # The current chunk is the final, empty one.
         self._signature = ""
         self._hash = hashlib.sha256()
         self._lines: list[bytes] = []  # Trailer lines, collected to verify their signature.
-        self._parted = False  # An empty line has followed the trailer lines.
+        self._saw_blank_line = False  # An empty line has followed the trailer lines.
 
     def feed(self, data: bytes) -> list[bytes]:
         """Decode a piece of the body and return the data in it. Raise S3Error if invalid."""
@@ -74,7 +74,7 @@ class Decoder:
             if self._state is DATA:
                 piece = data[position : position + self._chunk_left]
                 position += len(piece)
-                self._take(piece)
+                self._consume(piece)
                 pieces.append(piece)
             elif self._state is DONE:
                 raise _incomplete("there are bytes after the last chunk")
@@ -86,20 +86,20 @@ class Decoder:
         """End the body, and raise IncompleteBody unless it was complete."""
         if not self._line:
             # Some clients omit the final empty line, which carries no information.
-            if self._state is TRAILER and (self._parted or self._has_whole_trailer()):
+            if self._state is TRAILER and (self._saw_blank_line or self._has_complete_trailer()):
                 self._end_trailer()
-            elif self._state is DATA_END and self._last:
+            elif self._state is DATA_END and self._is_last_chunk:
                 self._state = DONE
         if self._state is not DONE:
             raise _incomplete("the body ended before its last chunk")
-        if self._left:
+        if self._remaining:
             raise _incomplete("the body is shorter than x-amz-decoded-content-length")
 
-    def _has_whole_trailer(self) -> bool:
+    def _has_complete_trailer(self) -> bool:
         lacks_signature = self._chain is not None and _SIGNATURE.decode() not in self.trailers
-        return not lacks_signature and self._announced <= self.trailers.keys()
+        return not lacks_signature and self._declared_trailers <= self.trailers.keys()
 
-    def _take(self, piece: bytes) -> None:
+    def _consume(self, piece: bytes) -> None:
         self._chunk_left -= len(piece)
         if self._chain is not None:
             self._hash.update(piece)
@@ -131,7 +131,7 @@ class Decoder:
         elif self._state is DATA_END:
             if line:
                 raise _malformed("chunk data is not followed by CR LF")
-            self._state = DONE if self._last else HEAD
+            self._state = DONE if self._is_last_chunk else HEAD
         else:
             self._on_trailer(line)
 
@@ -146,14 +146,14 @@ class Decoder:
             if name.strip() != b"chunk-signature":
                 raise _malformed("a chunk has no signature")
             self._signature = value.strip().decode("latin-1")
-        if size > self._left:
+        if size > self._remaining:
             raise _incomplete("the chunks hold more than x-amz-decoded-content-length")
-        self._left -= size
+        self._remaining -= size
         if size:
             self._chunk_left = size
             self._state = DATA
             return
-        self._last = True
+        self._is_last_chunk = True
         self._end_chunk()
         self._state = TRAILER if self._with_trailer else DATA_END
 
@@ -183,9 +183,9 @@ class Decoder:
         sends the empty line even if no signature follows.
         """
         if not line:
-            if _SIGNATURE.decode() in self.trailers or self._parted or not self._lines:
+            if _SIGNATURE.decode() in self.trailers or self._saw_blank_line or not self._lines:
                 self._end_trailer()
-            self._parted = True
+            self._saw_blank_line = True
             return
         if len(self._lines) >= TRAILER_LINES_MAX:
             raise S3Error("MalformedTrailerError")
@@ -213,7 +213,7 @@ class Decoder:
             )
         elif signature is not None:
             raise S3Error("MalformedTrailerError")
-        if frozenset(self.trailers) != self._announced:
+        if frozenset(self.trailers) != self._declared_trailers:
             raise S3Error("MalformedTrailerError")
         self._state = DONE
 

@@ -24,15 +24,15 @@ from core import limits
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
 from core.http.server import Response
 from proxy.s3 import checksum, encryption, storage_class, upload
-from proxy.s3.authorization import at_commit, reauthorize
+from proxy.s3.authorization import commit_check, reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.condition import write_condition
 from proxy.s3.errors import S3Error
-from proxy.s3.lifecycle import expiration_of
+from proxy.s3.lifecycle import expiration_headers
 from proxy.s3.multipart import (
     CONCURRENT_MAX,
-    cancelled,
-    clear,
+    cancel_completion,
+    delete_upload,
     find_upload,
     no_such_upload,
     part_rows,
@@ -41,14 +41,14 @@ from proxy.s3.object import render_checksum
 from proxy.s3.upload import Part
 from proxy.s3.versioning import new_version_headers
 from proxy.s3.xml import Node, document, echo, element, url_encoded
-from store.concurrent import each
+from store.concurrent import map_concurrently
 from store.record import PARTS, Draft, ObjectRecord, PartMark, StoredObject
 
 DOCUMENT_BYTES_MAX = 4 * limits.MIB
 ELEMENTS_MAX = 100_000  # Enough for ten thousand parts with all their elements.
 
 
-class Claim(NamedTuple):
+class RequestedPart(NamedTuple):
     """One entry of the client's part list."""
 
     number: int
@@ -59,13 +59,13 @@ class Claim(NamedTuple):
 async def complete_upload(call: Call) -> Response:
     """Handle CompleteMultipartUpload."""
     # Here, the x-amz-checksum-* headers describe the object, not this document.
-    node = await call.document(
+    node = await call.read_document(
         "CompleteMultipartUpload",
         size_max=DOCUMENT_BYTES_MAX,
         elements_max=ELEMENTS_MAX,
         announced=False,
     )
-    requested_parts = read_claims(node)
+    requested_parts = parse_part_list(node)
     upload_id = call.query.get("uploadId", "")
     try:
         upload_object = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))
@@ -73,7 +73,7 @@ async def complete_upload(call: Call) -> Response:
     except S3Error as error:
         if error.code != "NoSuchUpload" or not upload.is_id(upload_id):
             raise
-        finished = await _composed(call, upload_id)
+        finished = await _completed_object(call, upload_id)
         if finished is None:
             raise
         completed = finished
@@ -86,7 +86,7 @@ async def complete_upload(call: Call) -> Response:
 
 
 async def _complete(
-    call: Call, upload_object: StoredObject, requested_parts: Sequence[Claim]
+    call: Call, upload_object: StoredObject, requested_parts: Sequence[RequestedPart]
 ) -> StoredObject:
     """Run all completion steps.
 
@@ -96,25 +96,27 @@ async def _complete(
     rows = await part_rows(call, upload_id)
     completed = None
     if upload.state_of(upload_object.record) == upload.COMPLETING:
-        completed = await _composed(call, upload_id)
+        completed = await _completed_object(call, upload_id)
     chosen = upload.chosen_names(upload_object.record, upload_id)
     remaining_rows = [row for row in rows if row.name in chosen]
     # If a chosen part is missing, the parts are being removed and the upload has ended.
     if completed is None and len(remaining_rows) == len(chosen):
-        parts = choose(requested_parts, upload.current_or(remaining_rows, rows))
-        draft = _draft(call, upload_object.record, parts)
+        parts = select_parts(
+            requested_parts, upload.current_parts_with_chosen(remaining_rows, rows)
+        )
+        draft = _final_draft(call, upload_object.record, parts)
         await call.remaining_quota(sum(part.size for part in parts))
         pieces = await _open_parts(call, parts)
-        upload_object = await _enter(call, upload_object, parts)
+        upload_object = await _mark_completing(call, upload_object, parts)
         try:
             completed = await _compose(call, upload_object, pieces, draft)
         except UnknownOutcome as error:
             if error.code != "Forgotten":
                 raise
-            upload_object = await _enter(call, upload_object, parts, forgotten=True)
+            upload_object = await _mark_completing(call, upload_object, parts, forgotten=True)
             completed = await _compose(call, upload_object, pieces, draft)
     used_parts = () if completed is None else upload.chosen_names(upload_object.record, upload_id)
-    ended = await clear(call, upload_object, rows, used_parts)
+    ended = await delete_upload(call, upload_object, rows, used_parts)
     if completed is None:
         raise no_such_upload(upload_id)
     if ended:
@@ -122,7 +124,7 @@ async def _complete(
     return completed
 
 
-def read_claims(node: Node) -> list[Claim]:
+def parse_part_list(node: Node) -> list[RequestedPart]:
     """Parse the request's part list.
 
     Raises:
@@ -139,7 +141,9 @@ def read_claims(node: Node) -> list[Claim]:
             for algorithm in checksum.ALGORITHMS.values()
             if (value := child.value(algorithm.tag))
         ]
-        requested_parts.append(Claim(number, etag.strip().strip('"'), values[0] if values else ""))
+        requested_parts.append(
+            RequestedPart(number, etag.strip().strip('"'), values[0] if values else "")
+        )
     if not 1 <= len(requested_parts) <= limits.MULTIPART_PARTS_MAX:
         raise S3Error("MalformedXML")
     numbers = [requested.number for requested in requested_parts]
@@ -148,7 +152,9 @@ def read_claims(node: Node) -> list[Claim]:
     return requested_parts
 
 
-def choose(requested_parts: Sequence[Claim], current: dict[int, list[Part]]) -> list[Part]:
+def select_parts(
+    requested_parts: Sequence[RequestedPart], current: dict[int, list[Part]]
+) -> list[Part]:
     """Return the stored parts that the client's list selects.
 
     Raises:
@@ -157,12 +163,17 @@ def choose(requested_parts: Sequence[Claim], current: dict[int, list[Part]]) -> 
     parts = []
     for requested in requested_parts:
         part = next(
-            (candidate for candidate in current.get(requested.number, []) if _is(candidate, requested)),
+            (
+                candidate
+                for candidate in current.get(requested.number, [])
+                if _matches(candidate, requested)
+            ),
             None,
         )
         if part is None:
             raise S3Error(
-                "InvalidPart", fields=(("PartNumber", str(requested.number)), ("ETag", requested.etag))
+                "InvalidPart",
+                fields=(("PartNumber", str(requested.number)), ("ETag", requested.etag)),
             )
         parts.append(part)
     for part in parts[:-1]:
@@ -181,7 +192,7 @@ def choose(requested_parts: Sequence[Claim], current: dict[int, list[Part]]) -> 
     return parts
 
 
-def _is(part: Part, requested: Claim) -> bool:
+def _matches(part: Part, requested: RequestedPart) -> bool:
     """Return True if a stored part matches the client's entry."""
     same = not (requested.checksum and part.checksum) or requested.checksum == part.checksum
     return same and part.etag == requested.etag
@@ -193,7 +204,7 @@ def multipart_etag(parts: Sequence[Part]) -> str:
     return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(parts)}"
 
 
-def _draft(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> Draft:
+def _final_draft(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> Draft:
     """Return the draft of the final object.
 
     Raise S3Error if the declared size or checksum does not match.
@@ -207,19 +218,19 @@ def _draft(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> Draft:
             f"what was computed: {size}",
         )
     attributes = upload.final_attributes(record, call.query["uploadId"])
-    attributes.update(_checksum(call, record, parts))
+    attributes.update(_final_checksum(call, record, parts))
     marks = tuple(PartMark(part.number, part.size, part.etag, part.checksum) for part in parts)
     return Draft(record.content_type, attributes, etag=multipart_etag(parts), parts=marks)
 
 
-def _checksum(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> dict[str, str]:
+def _final_checksum(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> dict[str, str]:
     """Return the final checksum attributes, verified against the client's value.
 
     Raise BadDigest or InvalidRequest on a mismatch.
     """
     algorithm = upload.algorithm_of(record.attributes)
     kind = record.attributes.get(upload.TYPE, "")
-    expected = checksum.of_headers(call.headers)
+    expected = checksum.parse_headers(call.headers)
     requested_type = call.header(b"x-amz-checksum-type")
     if requested_type is not None and requested_type.upper() != kind:
         raise S3Error(
@@ -250,7 +261,7 @@ async def _open_parts(call: Call, parts: Sequence[Part]) -> list[StoredObject]:
         return await call.store.get_object(call.name_of(part.record_name, PARTS))
 
     try:
-        pieces = await each(parts, work, at_once=CONCURRENT_MAX)
+        pieces = await map_concurrently(parts, work, at_once=CONCURRENT_MAX)
     except NotFound:
         raise no_such_upload(call.query["uploadId"]) from None
     count = sum(piece.record.extent_count for piece in pieces)
@@ -264,7 +275,7 @@ async def _open_parts(call: Call, parts: Sequence[Part]) -> list[StoredObject]:
     return pieces
 
 
-async def _enter(
+async def _mark_completing(
     call: Call, upload_object: StoredObject, parts: Sequence[Part], *, forgotten: bool = False
 ) -> StoredObject:
     """Check the write condition, then mark the upload `completing` with its parts.
@@ -275,7 +286,7 @@ async def _enter(
     """
     condition = write_condition(call.headers)
     if condition is not None:
-        current_object = await _current(call)
+        current_object = await _current_object(call)
         current = None if current_object is None else current_object.record
         reauthorize(call, current)
         condition.check(current)
@@ -283,12 +294,16 @@ async def _enter(
     previous_request = upload_object.record.attributes.get(upload.REQUEST, "")
     abandoned_request = previous_request if forgotten else ""
     if previous_request and upload_object.record.attributes[upload.CHOSEN] != chosen:
-        abandoned_request, forgotten = previous_request, not await _cancel_previous(call, previous_request)
+        abandoned_request, forgotten = (
+            previous_request,
+            not await _cancel_previous(call, previous_request),
+        )
     request = (await call.store.new_request(call.where)).hex()
     completion = upload.Completion(chosen, request, forgotten)
     try:
         return await call.store.update_object(
-            upload_object.where, lambda record: upload.completing(record, completion, abandoned_request)
+            upload_object.where,
+            lambda record: upload.completing_draft(record, completion, abandoned_request),
         )
     except NotFound as error:
         if error.code != "NoSuchObject":
@@ -303,9 +318,9 @@ async def _cancel_previous(call: Call, request: str) -> bool:
     exists.
     """
     try:
-        return await cancelled(call, request)
+        return await cancel_completion(call, request)
     except S3Error:
-        if await _composed(call, call.query["uploadId"]) is not None:
+        if await _completed_object(call, call.query["uploadId"]) is not None:
             raise
         # A request that later crashed already cancelled it, or its object has been deleted.
         return False
@@ -331,15 +346,15 @@ async def _compose(
             call.where,
             [(piece, 0, piece.record.size) for piece in pieces],
             draft,
-            check=at_commit(call.authorizations, None if condition is None else condition.check),
+            check=commit_check(call.authorizations, None if condition is None else condition.check),
             adopt=upload.REPEATED not in attributes,
             request_id=bytes.fromhex(attributes[upload.REQUEST]),
-            policy=storage_class.policy_of(attributes, call.classes),
+            policy=storage_class.policy_of(attributes, call.storage_classes),
         )
     except Conflict as done:
         if done.code != "AlreadyDone":
             raise
-        return await _composed(call, call.query["uploadId"])
+        return await _completed_object(call, call.query["uploadId"])
     except PreconditionFailed as error:
         if error.code != "SourceChanged":
             raise
@@ -347,7 +362,7 @@ async def _compose(
         raise no_such_upload(call.query["uploadId"]) from None
 
 
-async def _current(call: Call) -> StoredObject | None:
+async def _current_object(call: Call) -> StoredObject | None:
     try:
         return await call.store.get_object(call.where)
     except NotFound as error:
@@ -356,9 +371,9 @@ async def _current(call: Call) -> StoredObject | None:
         return None
 
 
-async def _composed(call: Call, upload_id: str) -> StoredObject | None:
+async def _completed_object(call: Call, upload_id: str) -> StoredObject | None:
     """Return the object at the key if this upload created it, otherwise None."""
-    current = await _current(call)
+    current = await _current_object(call)
     if current is not None and current.record.attributes.get(upload.UPLOAD_ID) == upload_id:
         return current
     return None
@@ -377,6 +392,6 @@ def _result_response(call: Call, record: ObjectRecord) -> Response:
         [
             *new_version_headers(record),
             *encryption.response_headers(call.store, record),
-            *expiration_of(call.settings, call.key, record),
+            *expiration_headers(call.bucket_attributes, call.key, record),
         ],
     )

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from proxy.s3.errors import S3Error, invalid_argument
 from store.record import ObjectRecord
 
-_REVEALING = (
+_REVEALING_HEADERS = (
     b"if-match",
     b"if-none-match",
     b"x-amz-if-match-size",
@@ -43,9 +43,9 @@ class ReadCondition(NamedTuple):
         modified_s = modified_us // 1_000_000
         if self.match is not None:
             if not matches(self.match, etag):
-                raise failed("If-Match")
+                raise precondition_failed("If-Match")
         elif self.unmodified_since_s is not None and modified_s > self.unmodified_since_s:
-            raise failed("If-Unmodified-Since")
+            raise precondition_failed("If-Unmodified-Since")
         if self.none_match is not None:
             return NOT_MODIFIED if matches(self.none_match, etag) else None
         if self.modified_since_s is not None and modified_s <= self.modified_since_s:
@@ -71,7 +71,7 @@ def read_condition(headers: Mapping[bytes, bytes], prefix: bytes = b"") -> ReadC
 def decide_copy_source(condition: ReadCondition, etag: str, modified_us: int) -> None:
     """Check a copy source's conditions. Every failure is 412 (CopyObject reference)."""
     if condition.decide(etag, modified_us) is not None:
-        raise failed("x-amz-copy-source-If-None-Match")
+        raise precondition_failed("x-amz-copy-source-If-None-Match")
 
 
 class WriteCondition(NamedTuple):
@@ -92,13 +92,13 @@ class WriteCondition(NamedTuple):
                 raise S3Error("NoSuchKey")
             return  # A missing object satisfies conditions on size and time (DeleteObject).
         if self.none_match is not None and matches(self.none_match, record.etag):
-            raise failed("If-None-Match")
+            raise precondition_failed("If-None-Match")
         if self.match is not None and not matches(self.match, record.etag):
-            raise failed("If-Match")
+            raise precondition_failed("If-Match")
         if self.size is not None and self.size != record.size:
-            raise failed("x-amz-if-match-size")
+            raise precondition_failed("x-amz-if-match-size")
         if self.modified_s is not None and self.modified_s != record.modified_us // 1_000_000:
-            raise failed("x-amz-if-match-last-modified-time")
+            raise precondition_failed("x-amz-if-match-last-modified-time")
 
 
 def write_condition(headers: Mapping[bytes, bytes]) -> WriteCondition | None:
@@ -134,7 +134,7 @@ def entry_condition(
 
 def reveals_object(headers: Mapping[bytes, bytes]) -> bool:
     """Return True if a conditional write reveals more than the object's existence."""
-    return any(headers.get(name, b"*").strip() != b"*" for name in _REVEALING)
+    return any(headers.get(name, b"*").strip() != b"*" for name in _REVEALING_HEADERS)
 
 
 def matches(condition: str, etag: str) -> bool:
@@ -151,12 +151,12 @@ def matches(condition: str, etag: str) -> bool:
     )
 
 
-def failed(condition: str) -> S3Error:
+def precondition_failed(condition: str) -> S3Error:
     """Return a PreconditionFailed error that names the condition."""
     return S3Error("PreconditionFailed", fields=(("Condition", condition),))
 
 
-def http_seconds(text: str) -> int | None:
+def parse_http_date(text: str) -> int | None:
     """Parse an HTTP date into seconds since 1970.
 
     Return None for an invalid date, which callers ignore.
@@ -171,7 +171,7 @@ def http_seconds(text: str) -> int | None:
 
 
 def _date(value: bytes | None) -> int | None:
-    return None if value is None else http_seconds(value.decode("latin-1"))
+    return None if value is None else parse_http_date(value.decode("latin-1"))
 
 
 def _text(value: bytes | None) -> str | None:
@@ -191,7 +191,7 @@ def _parse_time(text: str | None) -> int | None:
     """Parse an HTTP date (header) or ISO 8601 time (document) into seconds."""
     if text is None:
         return None
-    seconds = http_seconds(text)
+    seconds = parse_http_date(text)
     if seconds is None:
         try:
             moment = datetime.fromisoformat(text.strip())

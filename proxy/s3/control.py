@@ -14,10 +14,10 @@ from core.http.server import Response
 from proxy.s3 import tagging
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
-from proxy.s3.route import Target, decoded
+from proxy.s3.route import Target, percent_decode
 from proxy.s3.xml import document, element
 
-ACCOUNT = b"x-amz-account-id"
+ACCOUNT_HEADER = b"x-amz-account-id"
 _TAGS = "/v20180820/tags/"
 _BUCKET = re.compile(r"arn:aws:s3:(?:[a-z0-9-]*:[0-9A-Za-z]*:bucket/|::)([^/:]+)\Z")
 
@@ -34,7 +34,7 @@ class Operation(NamedTuple):
 
 def is_control_request(path: str, headers: Mapping[bytes, bytes]) -> bool:
     """Return True for an S3 Control request, as opposed to a bucket named v20180820."""
-    return ACCOUNT in headers and path.startswith("/v20180820/")
+    return ACCOUNT_HEADER in headers and path.startswith("/v20180820/")
 
 
 def operation_of(method: str, path: str) -> tuple[Operation, Target]:
@@ -45,7 +45,7 @@ def operation_of(method: str, path: str) -> tuple[Operation, Target]:
     """
     if not path.startswith(_TAGS) or method not in OPERATIONS:
         raise not_implemented(path.split("/")[2])
-    match = _BUCKET.match(decoded(path.removeprefix(_TAGS)))
+    match = _BUCKET.match(percent_decode(path.removeprefix(_TAGS)))
     if match is None:
         raise S3Error("InvalidRequest", "Only bucket ARNs can be tagged: arn:aws:s3:::NAME.")
     return OPERATIONS[method], Target(match[1], "")
@@ -56,28 +56,28 @@ async def list_tags(call: Call, pairs: Pairs) -> Response:
     del pairs
     tags = "".join(
         f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>"
-        for key, value in tagging.decoded(await _load_tags(call))
+        for key, value in tagging.decode(await _load_tags(call))
     )
     return xml_response(document("ListTagsForResourceResult", f"<Tags>{tags}</Tags>"))
 
 
-async def tag(call: Call, pairs: Pairs) -> Response:
+async def tag_resource(call: Call, pairs: Pairs) -> Response:
     """Handle TagResource. Existing tags with other keys are preserved."""
     del pairs
-    node = (await call.document("TagResourceRequest")).only("Tags").one("Tags")
+    node = (await call.read_document("TagResourceRequest")).only("Tags").one("Tags")
     if node is None:
         raise S3Error("MalformedXML")
     new_tags = dict(tagging.pairs_of(node))
-    await _save_tags(call, {**dict(tagging.decoded(await _load_tags(call))), **new_tags})
+    await _save_tags(call, {**dict(tagging.decode(await _load_tags(call))), **new_tags})
     return Response(204)
 
 
-async def untag(call: Call, pairs: Pairs) -> Response:
+async def untag_resource(call: Call, pairs: Pairs) -> Response:
     """Handle UntagResource. Unknown keys are ignored."""
     removed_keys = {value for name, value in pairs if name == "tagKeys"}
     if not removed_keys:
         raise invalid_argument("tagKeys", "", "At least one tag key must be specified.")
-    tags = tagging.decoded(await _load_tags(call))
+    tags = tagging.decode(await _load_tags(call))
     await _save_tags(call, {key: value for key, value in tags if key not in removed_keys})
     return Response(204)
 
@@ -88,7 +88,7 @@ async def _load_tags(call: Call) -> str:
 
 
 async def _save_tags(call: Call, tags: Mapping[str, str]) -> None:
-    encoded_tags = tagging.encoded(tagging.checked(list(tags.items()), tagging.BUCKET_TAGS_MAX))
+    encoded_tags = tagging.encode(tagging.validate(list(tags.items()), tagging.BUCKET_TAGS_MAX))
     await call.store.update_container(
         call.account, call.bucket, {tagging.ATTRIBUTE: encoded_tags or None}
     )
@@ -96,6 +96,6 @@ async def _save_tags(call: Call, tags: Mapping[str, str]) -> None:
 
 OPERATIONS = {
     "GET": Operation("GetBucketTagging", list_tags),
-    "POST": Operation("PutBucketTagging", tag),
-    "DELETE": Operation("DeleteBucketTagging", untag),
+    "POST": Operation("PutBucketTagging", tag_resource),
+    "DELETE": Operation("DeleteBucketTagging", untag_resource),
 }

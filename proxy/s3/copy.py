@@ -14,7 +14,7 @@ from core.http.server import Response
 from proxy.access.condition import request_tag_conditions
 from proxy.archive_names import ARCHIVE
 from proxy.bucket_directory import BucketLocation
-from proxy.encryption.bucket_default import default_of
+from proxy.encryption.bucket_default import default_encryption_of
 from proxy.s3 import (
     access,
     checksum,
@@ -24,20 +24,20 @@ from proxy.s3 import (
     storage_class,
     tagging,
 )
-from proxy.s3.authorization import at_commit, hide_if_missing, require, require_addressed
+from proxy.s3.authorization import commit_check, hide_if_missing, require, require_addressed
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.checksum import Algorithm
 from proxy.s3.condition import decide_copy_source, read_condition, write_condition
-from proxy.s3.errors import S3Error, invalid_argument, of_failure
-from proxy.s3.lifecycle import expiration_of
+from proxy.s3.errors import S3Error, invalid_argument, to_s3_error
+from proxy.s3.lifecycle import expiration_headers
 from proxy.s3.object import render_checksum
 from proxy.s3.payload import PUT_BYTES_MAX
 from proxy.s3.route import check_key, source_path
 from proxy.s3.source import Source, open_source
-from proxy.s3.versioning import format_version_id, headers_of, parse_version_id
+from proxy.s3.versioning import format_version_id, parse_version_id, version_headers
 from proxy.s3.xml import document, element
 from proxy.snapshot import Snapshot
-from store.decision import unchanged
+from store.decision import source_unchanged_check
 from store.record import STORAGE_CLASS, BodyDigest, Draft, ObjectName, StoredObject
 from store.versions import ATTRIBUTE as VERSIONING
 
@@ -46,7 +46,7 @@ REPLACE = "REPLACE"
 TRIES_MAX = 5
 
 
-def copy_source(header: str) -> tuple[str, str, bytes | None]:
+def parse_copy_source(header: str) -> tuple[str, str, bytes | None]:
     """Parse an x-amz-copy-source header into bucket, key and version ID.
 
     The format is `[/]bucket/key[?versionId=ID]`, percent-encoded. Raise InvalidArgument for any
@@ -67,7 +67,7 @@ def copy_source(header: str) -> tuple[str, str, bytes | None]:
 
 async def open_copy_source(call: Call) -> Source:
     """Find and authorize the source, and check the x-amz-copy-source-if-* headers."""
-    bucket, key, version_id = copy_source(call.header(b"x-amz-copy-source") or "")
+    bucket, key, version_id = parse_copy_source(call.header(b"x-amz-copy-source") or "")
     location = await call.directory.find(bucket, call.identity.account)
     if location is None:
         raise S3Error("NoSuchBucket")
@@ -86,7 +86,7 @@ async def open_copy_source(call: Call) -> Source:
             ("Key", key),
             *([] if version_id is None else [("VersionId", format_version_id(version_id))]),
         ]
-        raise S3Error(of_failure(error).code, fields=tuple(fields)) from None
+        raise S3Error(to_s3_error(error).code, fields=tuple(fields)) from None
     condition = read_condition(call.headers, b"x-amz-copy-source-")
     if condition is not None:
         decide_copy_source(condition, source.etag, source.record.modified_us)
@@ -116,8 +116,10 @@ async def copy_object(call: Call) -> Response:
         )
     replace = _directive(call, b"x-amz-metadata-directive") == REPLACE
     replace_tags = _directive(call, b"x-amz-tagging-directive") == REPLACE
-    new = metadata.attributes(headers, tags=replace_tags)
-    initial_attributes = access.of_new_object(call, headers) | await lock_enforcement.requested_lock(call)
+    new = metadata.parse_attributes(headers, tags=replace_tags)
+    initial_attributes = access.new_object_attributes(
+        call, headers
+    ) | await lock_enforcement.requested_lock(call)
     algorithm_name = call.header(b"x-amz-checksum-algorithm")
     algorithm = None if algorithm_name is None else checksum.algorithm_by_name(algorithm_name)
 
@@ -125,12 +127,14 @@ async def copy_object(call: Call) -> Response:
 
     async def work(source: Source) -> StoredObject:
         source_version_headers[:] = source_headers(source)
-        _check_source(call, source, changes=replace or _changes(call, algorithm))
+        _check_source(call, source, changes=replace or _self_copy_changes(call, algorithm))
         if not replace_tags:
-            await _allow_tags(call, source)
-        attributes = _attributes(source, new, replace=replace, replace_tags=replace_tags)
+            await _authorize_tags(call, source)
+        attributes = _copy_attributes(source, new, replace=replace, replace_tags=replace_tags)
         content_type = metadata.content_type(headers) if replace else source.record.content_type
-        return await _store(call, source, Draft(content_type, attributes | initial_attributes), algorithm)
+        return await _store_copy(
+            call, source, Draft(content_type, attributes | initial_attributes), algorithm
+        )
 
     new_object = await with_source(call, work)
     return xml_response(
@@ -141,15 +145,15 @@ async def copy_object(call: Call) -> Response:
             render_checksum(new_object.record.attributes),
         ),
         [
-            *headers_of(call, new_object.record),
+            *version_headers(call, new_object.record),
             *source_version_headers,
             *encryption.response_headers(call.store, new_object.record),
-            *expiration_of(call.settings, call.key, new_object.record),
+            *expiration_headers(call.bucket_attributes, call.key, new_object.record),
         ],
     )
 
 
-async def _allow_tags(call: Call, source: Source) -> None:
+async def _authorize_tags(call: Call, source: Source) -> None:
     """Authorize reading the source's tags and writing them to the copy.
 
     Raise AccessDenied if either is not allowed.
@@ -159,7 +163,7 @@ async def _allow_tags(call: Call, source: Source) -> None:
         return
     tagged = source.stored_object if source.large is None else source.large.manifest_object
     where = tagged.where
-    version_id = copy_source(call.header(b"x-amz-copy-source") or "")[2]
+    version_id = parse_copy_source(call.header(b"x-amz-copy-source") or "")[2]
     if version_id is None or where != source.stored_object.where:
         action, version_id = "s3:GetObjectTagging", None
     else:
@@ -198,15 +202,17 @@ def _check_source(call: Call, source: Source, *, changes: bool) -> None:
         )
 
 
-def _changes(call: Call, algorithm: Algorithm | None) -> bool:
+def _self_copy_changes(call: Call, algorithm: Algorithm | None) -> bool:
     """Return True if a self-copy changes something other than metadata.
 
     That includes restoring an old version and applying the bucket's default encryption.
     """
     names_version = b"?versionId=" in call.headers.get(b"x-amz-copy-source", b"")
     changing = (storage_class.HEADER.encode(), metadata.REDIRECT_HEADER.encode())
-    has_change_headers = encryption.is_requested(call) or any(name in call.headers for name in changing)
-    has_default_encryption = default_of(call.location.attributes) is not None
+    has_change_headers = encryption.is_requested(call) or any(
+        name in call.headers for name in changing
+    )
+    has_default_encryption = default_encryption_of(call.location.attributes) is not None
     return names_version or has_change_headers or has_default_encryption or algorithm is not None
 
 
@@ -217,13 +223,13 @@ def _directive(call: Call, name: bytes) -> str:
     return value
 
 
-def _attributes(
+def _copy_attributes(
     source: Source, new: dict[str, str], *, replace: bool, replace_tags: bool
 ) -> dict[str, str]:
     """Return the copy's attributes according to the directives. Checksums are always preserved."""
     result = {}
     for key, value in source.record.attributes.items():
-        if metadata.is_described(key):
+        if metadata.is_metadata(key):
             keep = not replace
         elif key == tagging.ATTRIBUTE:
             keep = not replace_tags
@@ -235,21 +241,21 @@ def _attributes(
         key: value
         for key, value in new.items()
         if key in {metadata.REDIRECT, STORAGE_CLASS}
-        or (replace if metadata.is_described(key) else replace_tags)
+        or (replace if metadata.is_metadata(key) else replace_tags)
     }
 
 
-async def _store(
+async def _store_copy(
     call: Call, source: Source, draft: Draft, algorithm: Algorithm | None
 ) -> StoredObject:
     """Store the copy by referencing the source's blobs, or by streaming if necessary."""
-    keeps_old_version = VERSIONING in call.settings or ARCHIVE in call.settings
+    keeps_old_version = VERSIONING in call.bucket_attributes or ARCHIVE in call.bucket_attributes
     if source.stored_object.where != call.where or source.large is not None or keeps_old_version:
         await call.remaining_quota(source.size)
     condition = write_condition(call.headers)
-    check = at_commit(call.authorizations, None if condition is None else condition.check)
+    check = commit_check(call.authorizations, None if condition is None else condition.check)
     if algorithm is not None:
-        stored_checksum = checksum.stored(draft.attributes)
+        stored_checksum = checksum.stored_checksum_of(draft.attributes)
         if stored_checksum is not None and (
             stored_checksum[0] is not algorithm or stored_checksum[2] != checksum.FULL_OBJECT
         ):
@@ -257,9 +263,11 @@ async def _store(
                 draft.attributes.pop(key)
             stored_checksum = None
         if stored_checksum is None:
-            value = await checksum_of(source, algorithm)
+            value = await compute_checksum(source, algorithm)
             draft.attributes.update(checksum.attributes_of(algorithm, value))
-    policy = storage_class.policy_of_copy(source.record.attributes, draft.attributes, call.classes)
+    policy = storage_class.policy_of_copy(
+        source.record.attributes, draft.attributes, call.storage_classes
+    )
     if source.large is None:
         draft = draft._replace(parts=source.record.parts, expires_s=0)
         return await call.store.copy_object(
@@ -268,7 +276,9 @@ async def _store(
     is_self_copy = (
         source.stored_object.where == call.where and source.stored_object.record.versions is None
     )
-    write_check = unchanged(source.stored_object.record, check) if is_self_copy else check
+    write_check = (
+        source_unchanged_check(source.stored_object.record, check) if is_self_copy else check
+    )
     final = draft
 
     def finish(digest: BodyDigest) -> Draft:
@@ -277,10 +287,12 @@ async def _store(
         return final
 
     body = source.read(0, source.size)
-    return await call.store.put_object(call.where, body, finish, check=write_check, policy=policy or "")
+    return await call.store.put_object(
+        call.where, body, finish, check=write_check, policy=policy or ""
+    )
 
 
-async def checksum_of(
+async def compute_checksum(
     source: Source, algorithm: Algorithm, start: int = 0, length: int = -1
 ) -> str:
     """Read a range of a source (all of it by default) and return its base64 checksum."""

@@ -134,11 +134,11 @@ def encode_rules(rules: Sequence[Rule]) -> str:
 def rules_of(attributes: Mapping[str, str]) -> tuple[Rule, ...]:
     """Return a bucket's rules, if any. Raise Corrupt if they are unreadable."""
     text = attributes.get(ATTRIBUTE)
-    return _decoded(text) if text else ()
+    return _decode_rules(text) if text else ()
 
 
 @lru_cache(maxsize=256)
-def _decoded(text: str) -> tuple[Rule, ...]:
+def _decode_rules(text: str) -> tuple[Rule, ...]:
     try:
         return msgspec.json.decode(text, type=tuple[Rule, ...])
     except msgspec.MsgspecError as error:
@@ -148,7 +148,7 @@ def _decoded(text: str) -> tuple[Rule, ...]:
 # -- Wire format ----------------------------------------------------------------------------------
 
 
-def of_document(node: Node) -> tuple[Rule, ...]:
+def parse_document(node: Node) -> tuple[Rule, ...]:
     """Parse a `<CORSConfiguration>`, raising the same S3Error codes as Amazon."""
     rule_nodes = node.all("CORSRule")
     if not rule_nodes or len(rule_nodes) != len(node.children):
@@ -156,10 +156,10 @@ def of_document(node: Node) -> tuple[Rule, ...]:
     if len(rule_nodes) > RULES_MAX:
         text = f"The number of CORS rules should not exceed allowed limit of {RULES_MAX} rules."
         raise S3Error("InvalidRequest", text)
-    return tuple(_rule(rule_node) for rule_node in rule_nodes)
+    return tuple(_parse_rule(rule_node) for rule_node in rule_nodes)
 
 
-def _rule(node: Node) -> Rule:
+def _parse_rule(node: Node) -> Rule:
     if any(child.name not in CHILDREN or child.children for child in node.children):
         raise S3Error("MalformedXML")
     origins, methods = _texts(node, "AllowedOrigin"), _texts(node, "AllowedMethod")
@@ -209,10 +209,10 @@ def _check_exposed(names: Iterable[str]) -> None:
 
 def render(rules: Iterable[Rule]) -> bytes:
     """Render rules as a `<CORSConfiguration>` document."""
-    return document("CORSConfiguration", *(_rendered(rule) for rule in rules))
+    return document("CORSConfiguration", *(_render_rule(rule) for rule in rules))
 
 
-def _rendered(rule: Rule) -> str:
+def _render_rule(rule: Rule) -> str:
     parts = [optional("ID", rule.id)]
     for name, texts in (
         ("AllowedHeader", rule.headers),

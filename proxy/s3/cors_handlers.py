@@ -16,7 +16,7 @@ from core.api import cors as any_origin
 from core.auth.s3_signature import FOR_ORIGIN
 from core.errors import RingstackError
 from core.http.server import Request, Response
-from proxy.bucket_directory import Directory
+from proxy.bucket_directory import BucketDirectory
 from proxy.s3 import cors
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error
@@ -29,16 +29,17 @@ NOT_ALLOWED = (
 )
 
 
-class CrossOrigin:
+class CorsHandler:
     """CORS handling for one endpoint.
 
-    In the methods, `account` is the signer's account, or "" for an unsigned request. `has_links`
-    means that the endpoint verifies presigned URLs. Otherwise it treats them like any other URL.
+    In the methods, `account` is the signer's account, or "" for an unsigned request.
+    `verifies_presigned` means that the endpoint verifies presigned URLs. Otherwise it treats them
+    like any other URL.
     """
 
-    def __init__(self, directory: Directory, *, has_links: bool = True) -> None:
+    def __init__(self, directory: BucketDirectory, *, verifies_presigned: bool = True) -> None:
         self._directory = directory
-        self._has_links = has_links
+        self._verifies_presigned = verifies_presigned
 
     async def preflight(self, request: Request, target: Target, account: str) -> Response:
         """Handle a preflight request. Raise AccessForbidden or BadRequest to reject it."""
@@ -76,7 +77,7 @@ class CrossOrigin:
         except RingstackError:
             return ()
         if self._is_open(request.query, cors_request.origin, rules):
-            return any_origin.ANSWER
+            return any_origin.RESPONSE_HEADERS
         if not rules:
             return ()
         return cors.response_headers(rules, cors_request) or (cors.VARY,)
@@ -91,7 +92,7 @@ class CrossOrigin:
 
         The signature is verified elsewhere, and an invalid one is rejected.
         """
-        if not self._has_links or "Signature=" not in query:
+        if not self._verifies_presigned or "Signature=" not in query:
             return False
         pairs = query_pairs(query)
         names = {name for name, _ in pairs}
@@ -115,7 +116,7 @@ async def get_bucket_cors(call: Call) -> Response:
 async def put_bucket_cors(call: Call) -> Response:
     """Handle PutBucketCors, which replaces all rules."""
     await call.store.get_container(call.account, call.bucket)
-    rules = cors.of_document(await call.document("CORSConfiguration"))
+    rules = cors.parse_document(await call.read_document("CORSConfiguration"))
     await call.store.update_container(
         call.account, call.bucket, {cors.ATTRIBUTE: cors.encode_rules(rules)}
     )

@@ -9,16 +9,16 @@ from core.errors import RingstackError
 from core.http.server import Response
 from proxy.authorization import is_allowed_by_role, write_context
 from proxy.s3 import checksum
-from proxy.s3.authorization import ConditionValues, at_commit, require
+from proxy.s3.authorization import ConditionValues, commit_check, require
 from proxy.s3.call import Call, xml_response
 from proxy.s3.condition import WriteCondition, entry_condition
-from proxy.s3.errors import S3Error, of_failure
+from proxy.s3.errors import S3Error, to_s3_error
 from proxy.s3.object import DeleteResult, delete_object_or_version, wants_bypass
 from proxy.s3.route import check_key
 from proxy.s3.versioning import format_version_id, parse_version_id
 from proxy.s3.xml import Node, document, element
 from proxy.snapshot import Snapshot
-from store.concurrent import each
+from store.concurrent import map_concurrently
 from store.contract import Check, VersionDelete
 from store.record import ObjectRecord
 
@@ -49,9 +49,9 @@ async def delete_objects(call: Call) -> Response:
             "InvalidRequest",
             "Missing required header for this request: Content-MD5 OR x-amz-checksum-*",
         )
-    node = await call.document("Delete")
+    node = await call.read_document("Delete")
     node.only("Object", "Quiet")
-    entries = [_entry(child) for child in node.all("Object")]
+    entries = [_parse_entry(child) for child in node.all("Object")]
     if not 1 <= len(entries) <= ENTRIES_MAX:
         raise S3Error("MalformedXML")
     quiet = (node.value("Quiet") or "").strip().lower() == "true"
@@ -65,7 +65,7 @@ async def delete_objects(call: Call) -> Response:
     )
 
 
-def _entry(node: Node) -> Entry:
+def _parse_entry(node: Node) -> Entry:
     node.only("Key", "VersionId", "ETag", "LastModifiedTime", "Size")
     key = node.value("Key")
     if not key:
@@ -85,7 +85,7 @@ async def _delete_all(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
     async def work(group: list[Entry]) -> Iterator[Outcome]:
         return iter(await _delete_key(call, group))
 
-    results = await each(list(by_key.values()), work, at_once=CONCURRENT_MAX)
+    results = await map_concurrently(list(by_key.values()), work, at_once=CONCURRENT_MAX)
     outcomes = dict(zip(by_key, results, strict=True))
     return [next(outcomes[entry.key]) for entry in entries]
 
@@ -107,7 +107,7 @@ async def _delete_key(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
             else:
                 batch[index] = VersionDelete(version_id, check, wants_bypass(call))
         except RingstackError as error:
-            outcomes[index] = Outcome(entry, of_failure(error))
+            outcomes[index] = Outcome(entry, to_s3_error(error))
     results = await _delete_versions(call, entries[0].key, list(batch.values()))
     for (index, request), result in zip(batch.items(), results, strict=True):
         if not isinstance(result, RingstackError):
@@ -116,7 +116,7 @@ async def _delete_key(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
         elif result.code == "NoSuchVersion":  # Deleting a missing version succeeds.
             outcomes[index] = Outcome(entries[index], None, DeleteResult(request.version_id))
         else:
-            outcomes[index] = Outcome(entries[index], of_failure(result))
+            outcomes[index] = Outcome(entries[index], to_s3_error(result))
     return [outcomes[index] for index in range(len(entries))]
 
 
@@ -145,7 +145,7 @@ async def _authorize(call: Call, entry: Entry, version_id: bytes | None) -> Chec
         values = write_context({b"if-match": condition.match.encode()}, creates_object=None)
     target = Snapshot(call.store, call.name_of(entry.key), version_id)
     results = [await require(call, action, call.location, target, values) for action in actions]
-    return at_commit(results, None if condition is None else condition.check)
+    return commit_check(results, None if condition is None else condition.check)
 
 
 def _render(outcome: Outcome, *, quiet: bool) -> str:

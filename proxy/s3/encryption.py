@@ -19,7 +19,7 @@ from core.errors import PreconditionFailed
 from core.http.server import Response, header_text
 from proxy.encryption import bucket_default
 from proxy.encryption.bucket_default import BucketEncryption
-from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method, envelope_of, name_of
+from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method, envelope_of, kms_key_name
 from proxy.encryption.key_wrapper import key_required
 from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
@@ -39,13 +39,16 @@ _CONTEXT = f"{SSE}-context"
 _CUSTOMER = f"{SSE}-customer-"
 _SOURCE = "x-amz-copy-source-server-side-encryption-customer-"
 _FIELDS = ("algorithm", "key", "key-md5")
-_METHOD = (SSE, _KEY_ID, _BUCKET_KEY, _CONTEXT)
+_METHOD_HEADERS = (SSE, _KEY_ID, _BUCKET_KEY, _CONTEXT)
 HEADERS = frozenset(
     name.encode()
-    for name in (*_METHOD, *(start + end for start in (_CUSTOMER, _SOURCE) for end in _FIELDS))
+    for name in (
+        *_METHOD_HEADERS,
+        *(start + end for start in (_CUSTOMER, _SOURCE) for end in _FIELDS),
+    )
 )
 WRITES = frozenset({"PutObject", "CopyObject", "CreateMultipartUpload", "PostObject"})
-KEYED = WRITES | {
+KEY_OPERATIONS = WRITES | {
     "GetObject", "HeadObject", "GetObjectAttributes", "UploadPart", "UploadPartCopy",
 }  # fmt: skip
 READS = frozenset({"GetObject", "HeadObject", "GetObjectAttributes"})
@@ -54,7 +57,7 @@ CONTEXT_BYTES_MAX = 8192
 KEY_BYTES = 32
 TRIES_MAX = 5
 _UNSUPPORTED_SOURCE = "Only source objects encrypted with SSE-S3 or SSE-KMS are supported."
-NOTHING = "NONE"
+BLOCK_NONE = "NONE"
 
 
 def s3_view(store: Store) -> Store:
@@ -62,16 +65,16 @@ def s3_view(store: Store) -> Store:
     return store.with_opaque_tags() if isinstance(store, EncryptedStore) else store
 
 
-def store_of(store: Store, operation: str, headers: Mapping[bytes, bytes]) -> Store:
+def store_for_request(store: Store, operation: str, headers: Mapping[bytes, bytes]) -> Store:
     """Return the store view for a request's encryption headers.
 
     Raise S3Error if the headers are invalid.
     """
-    if HEADERS.isdisjoint(headers) or operation not in KEYED:
+    if HEADERS.isdisjoint(headers) or operation not in KEY_OPERATIONS:
         return store
     if not isinstance(store, EncryptedStore):
         raise not_implemented(SSE)
-    method = _method(headers)
+    method = _parse_method(headers)
     if method is not None and operation not in WRITES:
         raise invalid_argument(
             SSE, method.kind, f"{SSE} header is not supported for this operation."
@@ -96,7 +99,7 @@ def _text(headers: Mapping[bytes, bytes], name: str) -> str | None:
     return None if value is None else header_text(value)
 
 
-def _method(headers: Mapping[bytes, bytes]) -> Method | None:
+def _parse_method(headers: Mapping[bytes, bytes]) -> Method | None:
     """Parse the SSE-S3 or SSE-KMS headers.
 
     Raise InvalidArgument or NotImplemented if they are invalid or unsupported.
@@ -121,10 +124,12 @@ def _method(headers: Mapping[bytes, bytes]) -> Method | None:
                 f": {KMS}",
             )
         return Method(AES256)
-    return Method(KMS, name_of(key_id or ""), _context(context or ""), bucket_key == "true")
+    return Method(
+        KMS, kms_key_name(key_id or ""), _validate_context(context or ""), bucket_key == "true"
+    )
 
 
-def _context(text: str) -> str:
+def _validate_context(text: str) -> str:
     """Validate a KMS encryption context, a base64-encoded JSON object of strings.
 
     Raise InvalidArgument if it is invalid.
@@ -158,13 +163,15 @@ def _customer_key(headers: Mapping[bytes, bytes], prefix: str, *, needs_md5: boo
     if algorithm is None and key is None and md5 is None:
         return b""
     if algorithm is None:
-        raise _bad(prefix + "algorithm", "provide a valid encryption algorithm.")
+        raise _customer_key_error(prefix + "algorithm", "provide a valid encryption algorithm.")
     if algorithm != AES256:
         raise S3Error("InvalidEncryptionAlgorithmError")
     if not key:
-        raise _bad(prefix + "key", "provide an appropriate secret key.")
+        raise _customer_key_error(prefix + "key", "provide an appropriate secret key.")
     if md5 is None and needs_md5:
-        raise _bad(prefix + "key-MD5", "provide the client calculated MD5 of the secret key.")
+        raise _customer_key_error(
+            prefix + "key-MD5", "provide the client calculated MD5 of the secret key."
+        )
     try:
         secret = base64.b64decode(key, validate=True)
     except (binascii.Error, ValueError):
@@ -182,7 +189,7 @@ def _customer_key(headers: Mapping[bytes, bytes], prefix: str, *, needs_md5: boo
     return secret
 
 
-def _bad(name: str, requirement: str) -> S3Error:
+def _customer_key_error(name: str, requirement: str) -> S3Error:
     message = (
         "Requests specifying Server Side Encryption with Customer provided keys must " + requirement
     )
@@ -280,7 +287,7 @@ async def update_object_encryption(call: Call) -> Response:
     store = call.store
     if not isinstance(store, EncryptedStore):
         raise not_implemented("encryption")
-    method = _new_method(await call.document("ObjectEncryption"))
+    method = _new_method(await call.read_document("ObjectEncryption"))
     version_id = version_of(call.query)
 
     def check(record: ObjectRecord | None) -> None:
@@ -317,7 +324,7 @@ def _new_method(node: Node) -> Method:
         raise S3Error("InvalidRequest", "SSE-KMS requires a KMS key.")
     if bucket_key not in {"true", "false"}:
         raise S3Error("InvalidRequest", "The BucketKeyEnabled value isn't valid.")
-    return Method(KMS, name_of(key_id), bucket_key=bucket_key == "true")
+    return Method(KMS, kms_key_name(key_id), bucket_key=bucket_key == "true")
 
 
 # -- Buckets --------------------------------------------------------------------------------------
@@ -326,7 +333,7 @@ def _new_method(node: Node) -> Method:
 async def get_bucket_encryption(call: Call) -> Response:
     """Handle GetBucketEncryption."""
     record = await call.store.get_container(call.account, call.bucket)
-    rule = bucket_default.default_of(record.attributes)
+    rule = bucket_default.default_encryption_of(record.attributes)
     if rule is None and isinstance(call.store, EncryptedStore):
         rule = call.store.default
     if rule is None:
@@ -334,7 +341,7 @@ async def get_bucket_encryption(call: Call) -> Response:
             "ServerSideEncryptionConfigurationNotFoundError", fields=(("BucketName", call.bucket),)
         )
     key = optional("KMSMasterKeyID", rule.key_id)
-    types = [(CUSTOMER, rule.blocks_customer_keys), (NOTHING, rule.blocks_none)]
+    types = [(CUSTOMER, rule.blocks_customer_keys), (BLOCK_NONE, rule.blocks_none)]
     blocked = "".join(element("EncryptionType", name) for name, is_listed in types if is_listed)
     return xml_response(
         document(
@@ -353,7 +360,7 @@ async def put_bucket_encryption(call: Call) -> Response:
     """Handle PutBucketEncryption, which applies to objects written afterwards."""
     if not isinstance(call.store, EncryptedStore):
         raise not_implemented("encryption")
-    rule = rule_of(await call.document("ServerSideEncryptionConfiguration"))
+    rule = parse_rule(await call.read_document("ServerSideEncryptionConfiguration"))
     change = {bucket_default.ATTRIBUTE: bucket_default.encode_default(rule)}
     await call.store.update_container(call.account, call.bucket, change)
     return Response(200)
@@ -365,7 +372,7 @@ async def delete_bucket_encryption(call: Call) -> Response:
     return Response(204)
 
 
-def rule_of(node: Node) -> BucketEncryption:
+def parse_rule(node: Node) -> BucketEncryption:
     """Parse the single rule of an encryption configuration.
 
     Raises:
@@ -397,12 +404,12 @@ def rule_of(node: Node) -> BucketEncryption:
         if types
         else []
     )
-    if bucket_key not in {"true", "false"} or set(blocked) not in ({CUSTOMER}, {NOTHING}, set()):
+    if bucket_key not in {"true", "false"} or set(blocked) not in ({CUSTOMER}, {BLOCK_NONE}, set()):
         raise S3Error("MalformedXML")
     return BucketEncryption(
         algorithm,
         key_id,
         bucket_key == "true",
         blocks_customer_keys=CUSTOMER in blocked,
-        blocks_none=NOTHING in blocked,
+        blocks_none=BLOCK_NONE in blocked,
     )

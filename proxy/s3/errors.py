@@ -1,7 +1,7 @@
 """S3 errors: codes, messages, statuses and the documented extra fields. Pure.
 
 `S3Error` may be raised anywhere in the S3 API, including the store's `check` callbacks and body
-streams. Store and HTTP engine errors keep their own types until `of_failure` translates them.
+streams. Store and HTTP engine errors keep their own types until `to_s3_error` translates them.
 
 Reference: Amazon S3 API reference, "Error responses".
 """
@@ -21,16 +21,18 @@ from core.errors import (
     Unavailable,
 )
 
-_NO_VALUE = re.compile("[\\x00-\\x08\\x0a-\\x1f\\x7f-\\x9f\\u2028\\u2029\\ud800-\\udfff]")
+_INVALID_HEADER_CHARS = re.compile(
+    "[\\x00-\\x08\\x0a-\\x1f\\x7f-\\x9f\\u2028\\u2029\\ud800-\\udfff]"
+)
 
-_OF_ABSENCE = {"NoSuchContainer": "NoSuchBucket", "NoSuchVersion": "NoSuchVersion"}
-_OF_ACCESS = frozenset(
+_NOT_FOUND_CODES = {"NoSuchContainer": "NoSuchBucket", "NoSuchVersion": "NoSuchVersion"}
+_ACCESS_CODES = frozenset(
     {
         "InvalidArgument", "MalformedACLError", "MalformedPolicy", "NotImplemented",
         "UnresolvableGrantByEmailAddress",
     }
 )  # fmt: skip
-_OF_ENGINE = {"BodyTruncated": "IncompleteBody", "RequestTimeout": "RequestTimeout"}
+_HTTP_ENGINE_CODES = {"BodyTruncated": "IncompleteBody", "RequestTimeout": "RequestTimeout"}
 
 MESSAGES: dict[str, tuple[int, str]] = {
     "AccessForbidden": (403, "CORSResponse: CORS is not enabled for this bucket."),
@@ -289,7 +291,7 @@ def check_header_value(name: str, value: str) -> None:
 
     Unicode spaces are allowed, because file names contain them.
     """
-    if _NO_VALUE.search(value):
+    if _INVALID_HEADER_CHARS.search(value):
         raise invalid_argument(name, value, "Header value cannot be represented.")
 
 
@@ -298,21 +300,21 @@ def not_implemented(header: str) -> S3Error:
     return S3Error("NotImplemented", fields=(("Header", header),))
 
 
-def of_failure(error: RingstackError) -> S3Error:
+def to_s3_error(error: RingstackError) -> S3Error:
     """Translate a store or HTTP engine error into an S3Error."""
     if isinstance(error, S3Error):
         return error
-    if error.code in _OF_ENGINE:
-        return S3Error(_OF_ENGINE[error.code])
+    if error.code in _HTTP_ENGINE_CODES:
+        return S3Error(_HTTP_ENGINE_CODES[error.code])
     if isinstance(error, NotFound):
-        return S3Error(_OF_ABSENCE.get(error.code, "NoSuchKey"))
+        return S3Error(_NOT_FOUND_CODES.get(error.code, "NoSuchKey"))
     if isinstance(error, Conflict):
         code = "BucketNotEmpty" if error.code == "ContainerNotEmpty" else "OperationAborted"
         return S3Error(code)
     if isinstance(error, PreconditionFailed):
         return S3Error("PreconditionFailed")
     if isinstance(error, Refused):
-        return _of_refused(error)
+        return _translate_refused(error)
     if isinstance(error, Full):
         return S3Error("StorageFull")
     if isinstance(error, Unavailable):
@@ -320,8 +322,8 @@ def of_failure(error: RingstackError) -> S3Error:
     return S3Error("InternalError")
 
 
-def _of_refused(error: Refused) -> S3Error:
-    if error.code in _OF_ACCESS:
+def _translate_refused(error: Refused) -> S3Error:
+    if error.code in _ACCESS_CODES:
         return S3Error(error.code, "" if error.message == error.code else error.message)
     if error.code == "NameTooLong":
         return S3Error("KeyTooLongError")

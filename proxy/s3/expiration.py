@@ -31,8 +31,8 @@ from proxy.s3.lifecycle import DAY_US, SECOND_US, Rule
 from proxy.s3.multipart import abort_upload
 from proxy.s3.route import Target
 from proxy.s3.sigv4 import Verified
-from proxy.s3.storage_class import Policies
-from store.concurrent import each
+from proxy.s3.storage_class import PolicyByClass
+from store.concurrent import map_concurrently
 from store.contract import Store
 from store.record import (
     OBJECTS,
@@ -53,7 +53,7 @@ ACCOUNT, CONTAINER = ".lifecycle", "buckets"
 # the current pass.
 DONE, POSITION, STARTED = "s3:done-us", "s3:place", "s3:begun-us"
 # A registration younger than this may belong to rules that are still being written.
-YOUNG_US = 3600 * SECOND_US
+REGISTRATION_GRACE_US = 3600 * SECOND_US
 VERSIONS = "versions"  # Processed after the objects.
 PAGE = 1000
 CONCURRENCY = 8
@@ -61,7 +61,7 @@ MOVE_CONCURRENCY = 2  # Each move holds several stripes in memory.
 POLL_S = 600.0
 
 
-class Counts(NamedTuple):
+class LifecycleCounts(NamedTuple):
     """Counts of the actions of a lifecycle pass."""
 
     objects: int = 0
@@ -69,13 +69,13 @@ class Counts(NamedTuple):
     versions: int = 0
     moved: int = 0  # Objects and versions moved to another storage class.
 
-    def __add__(self, other: object) -> Counts:
+    def __add__(self, other: object) -> LifecycleCounts:
         """Return the field-wise sum."""
-        assert isinstance(other, Counts)
-        return Counts(*(count + more for count, more in zip(self, other, strict=True)))
+        assert isinstance(other, LifecycleCounts)
+        return LifecycleCounts(*(count + more for count, more in zip(self, other, strict=True)))
 
 
-def _marker_name(account: str, bucket: str) -> ObjectName:
+def _registration_name(account: str, bucket: str) -> ObjectName:
     return ObjectName(ACCOUNT, CONTAINER, f"{account}/{bucket}")
 
 
@@ -83,17 +83,17 @@ async def register_bucket(env: Env, store: Store, account: str, bucket: str) -> 
     """Record that a bucket is getting new rules, so that its next pass starts soon."""
     draft = Draft("application/x-ringstack-lifecycle", {}, etag=env.random_bytes(16).hex())
     try:
-        await store.put_bytes(_marker_name(account, bucket), b"", draft)
+        await store.put_bytes(_registration_name(account, bucket), b"", draft)
     except NotFound:
         await store.create_container(ACCOUNT, CONTAINER, policy=None, change={})
-        await store.put_bytes(_marker_name(account, bucket), b"", draft)
+        await store.put_bytes(_registration_name(account, bucket), b"", draft)
 
 
 async def _unthrottled(byte_count: int) -> None:
     del byte_count
 
 
-class Expiration:
+class LifecycleWorker:
     """The lifecycle worker for one store.
 
     `day_us` is the length of a rule's day, which tests shorten. `classes` maps storage classes to
@@ -107,7 +107,7 @@ class Expiration:
         store: Store,
         *,
         day_us: int = DAY_US,
-        classes: Policies = MappingProxyType({}),
+        classes: PolicyByClass = MappingProxyType({}),
         take: Callable[[int], Awaitable[None]] = _unthrottled,
     ) -> None:
         self._env = env
@@ -116,8 +116,8 @@ class Expiration:
         self._day_us = day_us
         self._classes = classes
         self._throttle = take
-        self.done = Counts()
-        self._missed = False  # An action in the current bucket failed and must be retried.
+        self.done = LifecycleCounts()
+        self._needs_retry = False  # An action in the current bucket failed and must be retried.
 
     async def run_forever(
         self, is_responsible: Callable[[], bool], now_us: Callable[[], Awaitable[int]]
@@ -132,7 +132,7 @@ class Expiration:
             if not is_responsible():
                 continue
             try:
-                counts = await self.one_pass(await now_us())
+                counts = await self.run_pass(await now_us())
             except RingstackError as error:
                 log.warning("lifecycle pass failed and will be retried: %s", error.message)
                 continue
@@ -146,12 +146,12 @@ class Expiration:
                     *counts,
                 )
 
-    async def one_pass(self, now_us: int) -> Counts:
+    async def run_pass(self, now_us: int) -> LifecycleCounts:
         """Process every bucket that has had no pass today.
 
         Raise Unavailable if the registrations cannot be listed.
         """
-        counts, marker = Counts(), ""
+        counts, marker = LifecycleCounts(), ""
         while True:
             try:
                 page = await self._store.list_objects(
@@ -169,17 +169,17 @@ class Expiration:
                 return counts
             marker = page.rows[-1].name
 
-    async def _process_bucket(self, account: str, bucket: str, now_us: int) -> Counts:
-        where = _marker_name(account, bucket)
+    async def _process_bucket(self, account: str, bucket: str, now_us: int) -> LifecycleCounts:
+        where = _registration_name(account, bucket)
         try:
             registration = (await self._store.get_object(where)).record
         except NotFound:
-            return Counts()
+            return LifecycleCounts()
         progress, etag = registration.attributes, registration.etag
         if now_us // self._day_us == int(progress.get(DONE, "0")) // self._day_us:
-            return Counts()
-        self._missed = False
-        counts, marker = Counts(), progress.get(POSITION, "")
+            return LifecycleCounts()
+        self._needs_retry = False
+        counts, marker = LifecycleCounts(), progress.get(POSITION, "")
         started = progress.get(STARTED, "0") if marker else str(now_us)
         for space in (OBJECTS, VERSIONS, UPLOADS):
             while True:
@@ -188,17 +188,17 @@ class Expiration:
                     await self._unregister(account, bucket, now_us)
                     return counts
                 page, more = await self._page(account, bucket, space, marker, rules)
-                counts += await self._end(account, bucket, space, page, rules, now_us)
-                if self._missed:
+                counts += await self._process_page(account, bucket, space, page, rules, now_us)
+                if self._needs_retry:
                     started = "0"  # This forces another pass.
                 if not more:
                     break
                 marker = page[-1].name
                 # The other spaces restart from the beginning after a crash.
                 if space == OBJECTS:
-                    await self._remember(where, etag, {POSITION: marker, STARTED: started})
+                    await self._save_progress(where, etag, {POSITION: marker, STARTED: started})
             marker = ""
-        await self._remember(where, etag, {POSITION: "", DONE: started})
+        await self._save_progress(where, etag, {POSITION: "", DONE: started})
         return counts
 
     async def _rules(self, account: str, bucket: str) -> tuple[Rule, ...]:
@@ -213,17 +213,17 @@ class Expiration:
         """Remove the registration of a bucket without rules, unless new rules are being set."""
 
         def check(record: ObjectRecord | None) -> None:
-            if record is not None and record.modified_us + YOUNG_US > now_us:
+            if record is not None and record.modified_us + REGISTRATION_GRACE_US > now_us:
                 raise PreconditionFailed(
                     "NoteIsYoung", "its lifecycle rules may still be being written"
                 )
 
         with contextlib.suppress(NotFound, PreconditionFailed):
-            await self._store.delete_object(_marker_name(account, bucket), check=check)
+            await self._store.delete_object(_registration_name(account, bucket), check=check)
             if await self._rules(account, bucket):
                 await register_bucket(self._env, self._store, account, bucket)
 
-    async def _remember(self, where: ObjectName, etag: str, change: dict[str, str]) -> None:
+    async def _save_progress(self, where: ObjectName, etag: str, change: dict[str, str]) -> None:
         """Save progress in a registration, unless new rules have replaced the registration."""
 
         def noted(record: ObjectRecord) -> Draft:
@@ -268,7 +268,7 @@ class Expiration:
             names[last] = ObjectRow(last, None)  # The marker for the next page.
         return list(names.values()), page.truncated and bool(page.rows)
 
-    async def _end(
+    async def _process_page(
         self,
         account: str,
         bucket: str,
@@ -276,24 +276,26 @@ class Expiration:
         page: Sequence[ObjectRow],
         rules: Sequence[Rule],
         now_us: int,
-    ) -> Counts:
+    ) -> LifecycleCounts:
         enabled = [rule for rule in rules if rule.enabled]
         if space == UPLOADS:
             abandoned = [row for row in page if self._is_abandoned(row, enabled, now_us)]
-            results = await each(
-                abandoned, lambda row: self._abort(account, bucket, row, now_us), at_once=CONCURRENCY
+            results = await map_concurrently(
+                abandoned,
+                lambda row: self._abort(account, bucket, row, now_us),
+                at_once=CONCURRENCY,
             )
-            counts = Counts(uploads=sum(results))
+            counts = LifecycleCounts(uploads=sum(results))
         elif space == VERSIONS:
-            pruned = await each(
+            pruned = await map_concurrently(
                 [row.name for row in page],
                 lambda name: self._prune(account, bucket, name, now_us),
                 at_once=CONCURRENCY,
             )
-            counts = sum(pruned, Counts())
+            counts = sum(pruned, LifecycleCounts())
         else:
             due = [row.name for row in page if self._is_due(row, enabled, now_us)]
-            results = await each(
+            results = await map_concurrently(
                 due,
                 lambda name: self._delete(account, bucket, name, now_us),
                 at_once=CONCURRENCY,
@@ -304,12 +306,12 @@ class Expiration:
                 for row in page
                 if row.name not in deleted and self._is_movable(row, enabled, now_us)
             ]
-            moved = await each(
+            moved = await map_concurrently(
                 movable,
                 lambda name: self._move(account, bucket, name, now_us),
                 at_once=MOVE_CONCURRENCY,
             )
-            counts = Counts(objects=sum(results), moved=sum(moved))
+            counts = LifecycleCounts(objects=sum(results), moved=sum(moved))
         self.done += counts
         return counts
 
@@ -318,12 +320,12 @@ class Expiration:
         summary = row.summary
         return summary is not None and any(
             rule.covers(row.name, summary.size)
-            and self._has_come(rule, summary.modified_us, now_us)
+            and self._has_expired(rule, summary.modified_us, now_us)
             for rule in rules
         )
 
-    def _has_come(self, rule: Rule, modified_us: int, now_us: int) -> bool:
-        end_us = rule.end_us(modified_us, self._day_us)
+    def _has_expired(self, rule: Rule, modified_us: int, now_us: int) -> bool:
+        end_us = rule.expiry_us(modified_us, self._day_us)
         return end_us is not None and end_us <= now_us
 
     async def _delete(self, account: str, bucket: str, key: str, now_us: int) -> bool:
@@ -332,7 +334,7 @@ class Expiration:
 
         def check(record: ObjectRecord | None) -> None:
             if record is None or not any(
-                rule.applies_to(key, record) and self._has_come(rule, record.modified_us, now_us)
+                rule.applies_to(key, record) and self._has_expired(rule, record.modified_us, now_us)
                 for rule in rules
             ):
                 raise PreconditionFailed(
@@ -344,7 +346,7 @@ class Expiration:
         except (PreconditionFailed, NotFound, Conflict):
             return False
         except RingstackError as error:
-            return self._miss(bucket, key, error)
+            return self._record_failure(bucket, key, error)
         return True
 
     def _is_movable(self, row: ObjectRow, rules: Sequence[Rule], now_us: int) -> bool:
@@ -353,12 +355,14 @@ class Expiration:
         if summary is None:
             return False
         due_classes = (
-            rule.classes_of(summary.size, summary.modified_us, now_us, self._day_us)
+            rule.due_classes(summary.size, summary.modified_us, now_us, self._day_us)
             for rule in rules
             if rule.transitions and rule.covers(row.name, summary.size)
         )
         current_class = summary.storage_class or storage_class.STANDARD
-        return bool(storage_class.onward(current_class, chain.from_iterable(due_classes)))
+        return bool(
+            storage_class.transition_target(current_class, chain.from_iterable(due_classes))
+        )
 
     async def _move(self, account: str, bucket: str, key: str, now_us: int) -> bool:
         """Move an object to the class that the rules require, and return True if moved."""
@@ -367,26 +371,26 @@ class Expiration:
 
         def target_class(record: ObjectRecord) -> str:
             names = (
-                rule.classes_of(record.size, record.modified_us, now_us, self._day_us)
+                rule.due_classes(record.size, record.modified_us, now_us, self._day_us)
                 for rule in rules
                 if rule.transitions and rule.applies_to(key, record)
             )
             current_class = storage_class.class_of(record.attributes)
-            return storage_class.onward(current_class, chain.from_iterable(names))
+            return storage_class.transition_target(current_class, chain.from_iterable(names))
 
         try:
             record = (await self._store.get_object(where)).record
         except NotFound:
             return False
         except RingstackError as error:
-            return self._miss(bucket, key, error)
+            return self._record_failure(bucket, key, error)
         name = target_class(record)
         if not name:
             return False
         await self._throttle(record.body_size)
-        return await self._put_into(where, name, target_class)
+        return await self._move_to_class(where, name, target_class)
 
-    async def _put_into(
+    async def _move_to_class(
         self,
         where: ObjectName,
         name: str,
@@ -410,10 +414,10 @@ class Expiration:
         except (PreconditionFailed, NotFound, Conflict):
             return False
         except RingstackError as error:
-            return self._miss(where.container, where.name, error)
+            return self._record_failure(where.container, where.name, error)
         return True
 
-    async def _prune(self, account: str, bucket: str, key: str, now_us: int) -> Counts:
+    async def _prune(self, account: str, bucket: str, key: str, now_us: int) -> LifecycleCounts:
         """Delete an object's expired versions, and move those due for a transition."""
         rules = [rule for rule in await self._rules(account, bucket) if rule.enabled]
         where = ObjectName(account, bucket, key)
@@ -426,13 +430,15 @@ class Expiration:
         try:
             pruned = await self._store.prune_versions(where, choose)
         except (NotFound, Conflict):
-            return Counts()
+            return LifecycleCounts()
         except RingstackError as error:
-            self._miss(bucket, key, error)
-            return Counts()
+            self._record_failure(bucket, key, error)
+            return LifecycleCounts()
         ids = {version.version_id for version in pruned}
         count = 0
-        for version, name in lifecycle.moved(rules, key, all_versions, now_us, self._day_us):
+        for version, name in lifecycle.due_transitions(
+            rules, key, all_versions, now_us, self._day_us
+        ):
             if version.version_id in ids:
                 continue
             before = storage_class.class_of(version.attributes)
@@ -441,10 +447,10 @@ class Expiration:
                 return name if storage_class.class_of(record.attributes) == before else ""
 
             await self._throttle(version.body_size)
-            count += await self._put_into(where, name, target_class, version.version_id)
-        return Counts(versions=len(pruned), moved=count)
+            count += await self._move_to_class(where, name, target_class, version.version_id)
+        return LifecycleCounts(versions=len(pruned), moved=count)
 
-    def _miss(self, bucket: str, key: str, error: RingstackError) -> bool:
+    def _record_failure(self, bucket: str, key: str, error: RingstackError) -> bool:
         """Log a failure and schedule a retry, without blocking other objects."""
         log.warning(
             "expiration or transition of %s/%s failed and will be retried: %s",
@@ -452,7 +458,7 @@ class Expiration:
             key,
             error.message,
         )
-        self._missed = True
+        self._needs_retry = True
         return False
 
     def _is_abandoned(self, row: ObjectRow, rules: Sequence[Rule], now_us: int) -> bool:
@@ -488,5 +494,5 @@ class Expiration:
         except (S3Error, NotFound):
             return False
         except RingstackError as error:
-            return self._miss(bucket, key, error)
+            return self._record_failure(bucket, key, error)
         return True

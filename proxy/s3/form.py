@@ -20,7 +20,7 @@ SEMICOLONS_MAX = 32  # Limit per header, because parsing time is quadratic in th
 START, HEADERS, FIELD, FILE, END = "start", "headers", "field", "file", "end"
 
 
-class Form:
+class FormParser:
     """Parser for one body.
 
     `fields` has lower-case names, and `in_file` is True once the file has started.
@@ -113,7 +113,7 @@ class Form:
         for line in head.split(b"\r\n"):
             name, colon, value = line.decode("utf-8", "replace").partition(":")
             if colon and name.strip().lower() == "content-disposition":
-                message["content-disposition"] = _few_parameters(value.strip())
+                message["content-disposition"] = _limit_parameters(value.strip())
             elif colon and name.strip().lower() == "content-type":
                 content_type = value.strip()
         name = _parameter(message, "name")
@@ -164,7 +164,7 @@ class Form:
         return False
 
 
-def _few_parameters(value: str) -> str:
+def _limit_parameters(value: str) -> str:
     if value.count(";") > SEMICOLONS_MAX:
         raise S3Error("MalformedPOSTRequest")
     return value
@@ -180,7 +180,7 @@ def _parameter(message: Message, name: str) -> str:
 def boundary_of(content_type: str) -> bytes:
     """Return the boundary from a Content-Type, or raise MalformedPOSTRequest."""
     message = Message()
-    message["content-type"] = _few_parameters(content_type.replace("\r", " ").replace("\n", " "))
+    message["content-type"] = _limit_parameters(content_type.replace("\r", " ").replace("\n", " "))
     boundary = message.get_param("boundary", "")
     text = boundary if isinstance(boundary, str) else ""
     data = text.encode("utf-8", "replace")

@@ -24,7 +24,7 @@ ATTRIBUTE = "s3:lifecycle"
 MINIMUM_ATTRIBUTE = "s3:lifecycle-minimum"
 MINIMUM_HEADER = "x-amz-transition-default-minimum-object-size"
 MINIMUM = "all_storage_classes_128K"
-MOVED_BYTES_MIN = 128 * 1024  # Applies unless the rule has its own size filter.
+TRANSITION_BYTES_MIN = 128 * 1024  # Applies unless the rule has its own size filter.
 SECOND_US = 1_000_000
 DAY_US = 86_400 * SECOND_US
 # The rules are part of the bucket's record, which every request reads.
@@ -44,7 +44,7 @@ class Transition(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def is_due(self, since_us: int, now_us: int, day_us: int) -> bool:
         """Return True if due for an object modified, or made noncurrent, at `since_us`."""
-        return (self.date_us or _after(since_us, self.days, day_us)) <= now_us
+        return (self.date_us or _deadline_us(since_us, self.days, day_us)) <= now_us
 
 
 class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -86,31 +86,31 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return True if the rule matches an object, including its tags."""
         if not self.covers(key, record.size):
             return False
-        object_tags = dict(tagging.decoded(record.attributes.get(tagging.ATTRIBUTE, "")))
+        object_tags = dict(tagging.decode(record.attributes.get(tagging.ATTRIBUTE, "")))
         return all(object_tags.get(name) == value for name, value in self.tags)
 
-    def end_us(self, modified_us: int, day_us: int = DAY_US) -> int | None:
+    def expiry_us(self, modified_us: int, day_us: int = DAY_US) -> int | None:
         """Return the expiry time of an object modified at `modified_us`, or None.
 
         Times are rounded up to midnight UTC, except with the shorter days that tests use.
         """
         if self.date_us:
             return self.date_us
-        return _after(modified_us, self.days, day_us) if self.days else None
+        return _deadline_us(modified_us, self.days, day_us) if self.days else None
 
     def abort_us(self, started_us: int, day_us: int = DAY_US) -> int | None:
         """Return the abort time of an upload started at `started_us`, or None for never."""
-        return _after(started_us, self.abort_days, day_us) if self.abort_days else None
+        return _deadline_us(started_us, self.abort_days, day_us) if self.abort_days else None
 
-    def classes_of(self, size: int, modified_us: int, now_us: int, day_us: int) -> set[str]:
+    def due_classes(self, size: int, modified_us: int, now_us: int, day_us: int) -> set[str]:
         """Return the storage classes of the transitions due for a matching object."""
         return {
             transition.storage_class
             for transition in self.transitions
-            if self._moves(size) and transition.is_due(modified_us, now_us, day_us)
+            if self._allows_transition(size) and transition.is_due(modified_us, now_us, day_us)
         }
 
-    def classes_of_version(
+    def due_version_classes(
         self, versions: Sequence[ObjectRecord], number: int, now_us: int, day_us: int
     ) -> set[str]:
         """Return the storage classes due for noncurrent version `number` (newest first)."""
@@ -119,29 +119,29 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
             transition.storage_class
             for transition in self.noncurrent_transitions
             if number > transition.kept
-            and self._moves(versions[number].size)
+            and self._allows_transition(versions[number].size)
             and transition.is_due(noncurrent_since_us, now_us, day_us)
         }
 
-    def _moves(self, size: int) -> bool:
+    def _allows_transition(self, size: int) -> bool:
         has_size_filter = (self.larger_than, self.smaller_than) != (None, None)
-        return has_size_filter or size >= MOVED_BYTES_MIN
+        return has_size_filter or size >= TRANSITION_BYTES_MIN
 
-    def ends_version(
+    def expires_version(
         self, key: str, versions: Sequence[ObjectRecord], number: int, now_us: int, day_us: int
     ) -> bool:
         """Return True if the rule expires noncurrent version `number` (newest first)."""
         if not self.noncurrent_days or number <= self.noncurrent_kept:
             return False
         noncurrent_since_us = versions[number - 1].modified_us
-        is_due = _after(noncurrent_since_us, self.noncurrent_days, day_us) <= now_us
+        is_due = _deadline_us(noncurrent_since_us, self.noncurrent_days, day_us) <= now_us
         return is_due and self.applies_to(key, versions[number])
 
-    def ends_marker(self, key: str, marker: ObjectRecord, now_us: int, day_us: int) -> bool:
+    def expires_marker(self, key: str, marker: ObjectRecord, now_us: int, day_us: int) -> bool:
         """Return True if the rule removes a delete marker with no remaining versions."""
         if not key.startswith(self.prefix) or self.tags:
             return False
-        end_us = self.end_us(marker.modified_us, day_us)
+        end_us = self.expiry_us(marker.modified_us, day_us)
         return bool(self.markers) or (end_us is not None and end_us <= now_us)
 
 
@@ -158,16 +158,16 @@ def expired_versions(
         for number, version in enumerate(versions)
         if number
         and not object_lock.is_locked(version.attributes, now_us)
-        and any(rule.ends_version(key, versions, number, now_us, day_us) for rule in rules)
+        and any(rule.expires_version(key, versions, number, now_us, day_us) for rule in rules)
     ]
     if versions and versions[0].is_marker and len(expired) == len(versions) - 1:
         marker = versions[0]
-        if any(rule.ends_marker(key, marker, now_us, day_us) for rule in rules):
+        if any(rule.expires_marker(key, marker, now_us, day_us) for rule in rules):
             expired.append(marker)
     return expired
 
 
-def moved(
+def due_transitions(
     rules: Sequence[Rule],
     key: str,
     versions: Sequence[ObjectRecord],
@@ -183,11 +183,11 @@ def moved(
         if not number or version.is_marker:
             continue
         due_classes = [
-            rule.classes_of_version(versions, number, now_us, day_us)
+            rule.due_version_classes(versions, number, now_us, day_us)
             for rule in rules
             if rule.noncurrent_transitions and rule.applies_to(key, version)
         ]
-        name = storage_class.onward(
+        name = storage_class.transition_target(
             storage_class.class_of(version.attributes), set().union(*due_classes)
         )
         if name:
@@ -195,12 +195,12 @@ def moved(
     return moves
 
 
-def _after(start_us: int, days: int, day_us: int) -> int:
+def _deadline_us(start_us: int, days: int, day_us: int) -> int:
     end_us = start_us + days * day_us
     return end_us if day_us != DAY_US else -(-end_us // DAY_US) * DAY_US
 
 
-def expiration_of(
+def expiration_headers(
     bucket: Mapping[str, str], key: str, record: ObjectRecord
 ) -> list[tuple[str, str]]:
     """Return the x-amz-expiration header for an object's current version, if any.
@@ -213,7 +213,7 @@ def expiration_of(
         (end_us, rule.id)
         for rule in rules_of(bucket)
         if rule.enabled and rule.applies_to(key, record)
-        for end_us in [rule.end_us(record.modified_us)]
+        for end_us in [rule.expiry_us(record.modified_us)]
         if end_us is not None
     ]
     if not deadlines:
@@ -223,7 +223,7 @@ def expiration_of(
     return [("x-amz-expiration", f'expiry-date="{date}", rule-id="{quote(rule_id, safe=" ")}"')]
 
 
-def abortion_of(bucket: Mapping[str, str], key: str, now_us: int) -> list[tuple[str, str]]:
+def abort_headers(bucket: Mapping[str, str], key: str, now_us: int) -> list[tuple[str, str]]:
     """Return the abort date and rule headers for an upload that starts now.
 
     Raise Corrupt if the rules are unreadable.
@@ -273,11 +273,11 @@ def encode_rules(rules: Sequence[Rule]) -> str:
 def rules_of(attributes: Mapping[str, str]) -> tuple[Rule, ...]:
     """Return a bucket's rules, if any. Raise Corrupt if they are unreadable."""
     text = attributes.get(ATTRIBUTE)
-    return _parsed(text) if text else ()
+    return _decode_rules(text) if text else ()
 
 
 @lru_cache(maxsize=256)
-def _parsed(text: str) -> tuple[Rule, ...]:
+def _decode_rules(text: str) -> tuple[Rule, ...]:
     try:
         return msgspec.json.decode(text, type=tuple[Rule, ...])
     except msgspec.MsgspecError as error:

@@ -41,7 +41,7 @@ class _Filter(NamedTuple):
     blank: bool = False
 
 
-def of_document(node: Node, new_ids: Iterable[str]) -> tuple[Rule, ...]:
+def parse_document(node: Node, new_ids: Iterable[str]) -> tuple[Rule, ...]:
     """Parse a `<LifecycleConfiguration>`, raising S3Error as Amazon documents.
 
     `new_ids` supplies IDs for rules that have none.
@@ -52,7 +52,8 @@ def of_document(node: Node, new_ids: Iterable[str]) -> tuple[Rule, ...]:
     if len(rule_nodes) > RULES_MAX:
         raise S3Error("InvalidRequest", f"There cannot be more than {RULES_MAX} rules.")
     rules = tuple(
-        _rule(rule_node, new_id) for rule_node, new_id in zip(rule_nodes, new_ids, strict=False)
+        _parse_rule(rule_node, new_id)
+        for rule_node, new_id in zip(rule_nodes, new_ids, strict=False)
     )
     if len({rule.id for rule in rules}) < len(rules):
         text = "Rule ID must be unique. Found same ID for more than one rule"
@@ -60,7 +61,7 @@ def of_document(node: Node, new_ids: Iterable[str]) -> tuple[Rule, ...]:
     return rules
 
 
-def _rule(node: Node, new_id: str) -> Rule:
+def _parse_rule(node: Node, new_id: str) -> Rule:
     if any(child.name not in CHILDREN for child in node.children):
         # A misplaced condition would silently not restrict the rule.
         raise S3Error("MalformedXML")
@@ -71,10 +72,10 @@ def _rule(node: Node, new_id: str) -> Rule:
     if len(name) > ID_CHARS_MAX:
         text = f"ID length should not exceed allowed limit of {ID_CHARS_MAX}"
         raise S3Error("InvalidArgument", text)
-    prefix, condition = _prefix(node), node.one("Filter")
+    prefix, condition = _parse_prefix(node), node.one("Filter")
     if (prefix is None) == (condition is None):
         raise S3Error("MalformedXML")
-    rule_filter = _Filter(prefix or "") if condition is None else _filter(condition)
+    rule_filter = _Filter(prefix or "") if condition is None else _parse_filter(condition)
     if len(rule_filter.prefix) > PREFIX_CHARS_MAX:
         raise S3Error("InvalidRequest", "The maximum size of a prefix is 1024.")
     if not any(child.name in ACTIONS for child in node.children):
@@ -84,7 +85,7 @@ def _rule(node: Node, new_id: str) -> Rule:
         name,
         status == "Enabled",
         **rule_filter._asdict(),
-        abort_days=_abort(node, rule_filter),
+        abort_days=_parse_abort_days(node, rule_filter),
         plain=condition is None,
     )
     rule = _with_noncurrent(_with_expiration(rule, node.one("Expiration")), node)
@@ -93,7 +94,7 @@ def _rule(node: Node, new_id: str) -> Rule:
     return _with_transitions(rule, node)
 
 
-def _prefix(node: Node) -> str | None:
+def _parse_prefix(node: Node) -> str | None:
     """Return the text of a prefix.
 
     Reject child elements, because the resulting empty prefix would match every object.
@@ -104,7 +105,7 @@ def _prefix(node: Node) -> str | None:
     return None if prefix_node is None else prefix_node.text
 
 
-def _filter(node: Node) -> _Filter:
+def _parse_filter(node: Node) -> _Filter:
     """Parse a filter's single condition, or the conditions within `<And>`."""
     # A filter with bare text would match every object.
     if len(node.children) > 1 or node.text.strip():
@@ -122,16 +123,19 @@ def _filter(node: Node) -> _Filter:
         if key is None or value is None:
             raise S3Error("MalformedXML")
         tags.append((key, value))
-    larger_than, smaller_than = source.number("ObjectSizeGreaterThan"), source.number("ObjectSizeLessThan")
+    larger_than, smaller_than = (
+        source.number("ObjectSizeGreaterThan"),
+        source.number("ObjectSizeLessThan"),
+    )
     if larger_than is not None and smaller_than is not None and smaller_than <= larger_than + 1:
         text = "'ObjectSizeLessThan' has to be a value greater than 'ObjectSizeGreaterThan'."
         raise S3Error("InvalidRequest", text)
-    valid_tags = tuple(tagging.checked(tags, tagging.OBJECT_TAGS_MAX))
-    prefix = _prefix(source)
+    valid_tags = tuple(tagging.validate(tags, tagging.OBJECT_TAGS_MAX))
+    prefix = _parse_prefix(source)
     return _Filter(prefix or "", valid_tags, larger_than, smaller_than, blank=prefix == "")
 
 
-def _days(node: Node, name: str, action: str, minimum: int = 1) -> int:
+def _parse_days(node: Node, name: str, action: str, minimum: int = 1) -> int:
     """Parse a number of days, or return 0 if it is absent."""
     text = node.value(name)
     if text is None:
@@ -157,7 +161,7 @@ def _with_expiration(rule: Rule, node: Node | None) -> Rule:
     date = node.value("Date")
     if date is not None:
         return replace(rule, date_us=_date_us(date.strip()))
-    days = _days(node, "Days", "Expiration")
+    days = _parse_days(node, "Days", "Expiration")
     if not days:
         raise S3Error("MalformedXML")
     return replace(rule, days=days)
@@ -185,7 +189,10 @@ def _with_noncurrent(rule: Rule, parent: Node) -> Rule:
         return rule
     action = "NoncurrentVersionExpiration"
     node.only("NoncurrentDays", "NewerNoncurrentVersions")
-    days, newer = _days(node, "NoncurrentDays", action), node.number("NewerNoncurrentVersions")
+    days, newer = (
+        _parse_days(node, "NoncurrentDays", action),
+        node.number("NewerNoncurrentVersions"),
+    )
     if not days:
         raise S3Error("MalformedXML")
     return replace(rule, noncurrent_days=days, noncurrent_kept=newer or 0)
@@ -196,7 +203,7 @@ def _with_transitions(rule: Rule, node: Node) -> Rule:
 
     Raise InvalidStorageClass for an unsupported class.
     """
-    current = tuple(_transition(child) for child in node.all(TRANSITION))
+    current = tuple(_parse_transition(child) for child in node.all(TRANSITION))
     noncurrent = tuple(_noncurrent_transition(child) for child in node.all(NONCURRENT_TRANSITION))
     for name, transitions, end in (
         (TRANSITION, current, rule.days),
@@ -220,21 +227,21 @@ def _with_transitions(rule: Rule, node: Node) -> Rule:
     return replace(rule, transitions=current, noncurrent_transitions=noncurrent)
 
 
-def _transition(node: Node) -> Transition:
-    name = _class(node.only("Days", "Date", "StorageClass"))
+def _parse_transition(node: Node) -> Transition:
+    name = _parse_class(node.only("Days", "Date", "StorageClass"))
     date, days = node.value("Date"), node.value("Days")
     if (date is None) == (days is None):
         raise S3Error("MalformedXML")
     if date is not None:
         return Transition(name, date_us=_date_us(date.strip()))
-    return Transition(name, _days(node, "Days", TRANSITION, _days_min(name)))
+    return Transition(name, _parse_days(node, "Days", TRANSITION, _days_min(name)))
 
 
 def _noncurrent_transition(node: Node) -> Transition:
-    name = _class(node.only("NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"))
+    name = _parse_class(node.only("NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"))
     if node.value("NoncurrentDays") is None:
         raise S3Error("MalformedXML")
-    days = _days(node, "NoncurrentDays", NONCURRENT_TRANSITION, _days_min(name))
+    days = _parse_days(node, "NoncurrentDays", NONCURRENT_TRANSITION, _days_min(name))
     newer = node.number("NewerNoncurrentVersions")
     if newer is not None and not 0 < newer <= NEWER_MAX:
         text = f"'NewerNoncurrentVersions' must be between 1 and {NEWER_MAX}"
@@ -242,11 +249,11 @@ def _noncurrent_transition(node: Node) -> Transition:
     return Transition(name, days, kept=newer or 0)
 
 
-def _class(node: Node) -> str:
+def _parse_class(node: Node) -> str:
     name = node.value("StorageClass")
     if name is None:
         raise S3Error("MalformedXML")
-    if name not in storage_class.ONWARD[storage_class.STANDARD]:
+    if name not in storage_class.TRANSITIONS[storage_class.STANDARD]:
         raise storage_class.invalid(name)
     return name
 
@@ -255,7 +262,7 @@ def _days_min(name: str) -> int:
     return INFREQUENT_DAYS_MIN if name in INFREQUENT else 0
 
 
-def _abort(rule: Node, rule_filter: _Filter) -> int:
+def _parse_abort_days(rule: Node, rule_filter: _Filter) -> int:
     node = rule.one("AbortIncompleteMultipartUpload")
     if node is None:
         return 0
@@ -265,7 +272,7 @@ def _abort(rule: Node, rule_filter: _Filter) -> int:
     if rule_filter.larger_than is not None or rule_filter.smaller_than is not None:
         text = "AbortIncompleteMultipartUpload cannot be specified with Object Size."
         raise S3Error("InvalidRequest", text)
-    days = _days(node, "DaysAfterInitiation", "AbortIncompleteMultipartUpload")
+    days = _parse_days(node, "DaysAfterInitiation", "AbortIncompleteMultipartUpload")
     if not days:
         raise S3Error("MalformedXML")
     return days
@@ -273,10 +280,10 @@ def _abort(rule: Node, rule_filter: _Filter) -> int:
 
 def render(rules: Iterable[Rule]) -> bytes:
     """Render rules as a `<LifecycleConfiguration>` document."""
-    return document("LifecycleConfiguration", *(_rendered(rule) for rule in rules))
+    return document("LifecycleConfiguration", *(_render_rule(rule) for rule in rules))
 
 
-def _rendered(rule: Rule) -> str:
+def _render_rule(rule: Rule) -> str:
     parts = [element("ID", rule.id)]
     if rule.plain:
         parts.append(element("Prefix", rule.prefix))
@@ -299,7 +306,7 @@ def _rendered(rule: Rule) -> str:
             element("NewerNoncurrentVersions", rule.noncurrent_kept) if rule.noncurrent_kept else ""
         )
         parts.append(f"<NoncurrentVersionExpiration>{days}{newer}</NoncurrentVersionExpiration>")
-    parts += [_rendered_transition(transition) for transition in rule.transitions]
+    parts += [_render_transition(transition) for transition in rule.transitions]
     for transition in rule.noncurrent_transitions:
         newer = element("NewerNoncurrentVersions", transition.kept) if transition.kept else ""
         fields = element("NoncurrentDays", transition.days) + newer
@@ -311,7 +318,7 @@ def _rendered(rule: Rule) -> str:
     return f"<Rule>{''.join(parts)}</Rule>"
 
 
-def _rendered_transition(transition: Transition) -> str:
+def _render_transition(transition: Transition) -> str:
     when = element("Days", transition.days)
     if transition.date_us:
         when = element("Date", iso_time(transition.date_us // SECOND_US))

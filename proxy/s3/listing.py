@@ -17,7 +17,7 @@ from store.record import ListQuery, ObjectPage, Summary
 KEYS_MAX = 1000
 
 
-class Form(NamedTuple):
+class NameEncoder(NamedTuple):
     """The encoding of names in a listing: plain, or URL-encoded on request."""
 
     encoding: str
@@ -37,14 +37,14 @@ class Form(NamedTuple):
         return element("EncodingType", self.encoding) if self.encoding else ""
 
 
-def form_of(query: Mapping[str, str]) -> Form:
+def name_encoder_of(query: Mapping[str, str]) -> NameEncoder:
     """Return the requested name encoding, or raise InvalidArgument."""
     encoding = query.get("encoding-type", "")
     if encoding not in {"", "url"}:
         raise invalid_argument(
             "encoding-type", encoding, "Invalid Encoding Method specified in Request"
         )
-    return Form(encoding, url_encoded if encoding else escape)
+    return NameEncoder(encoding, url_encoded if encoding else escape)
 
 
 def limit_of(query: Mapping[str, str], name: str) -> int:
@@ -70,25 +70,25 @@ async def _page(call: Call, marker: str, limit: int) -> ObjectPage:
     return await call.store.list_objects(call.account, call.bucket, query)
 
 
-def _owner(call: Call) -> str:
+def _render_owner(call: Call) -> str:
     name = call.identity.user if call.identity.account == call.account else ""
     owner_xml = element("ID", canonical_id(call.account)) + element("DisplayName", name)
     return f"<Owner>{owner_xml}</Owner>"
 
 
 def _contents(
-    page: ObjectPage, encoder: Form, row: Callable[[str, Summary], str], *variant: str
+    page: ObjectPage, encoder: NameEncoder, row: Callable[[str, Summary], str], *variant: str
 ) -> str:
     """Render keys and then common prefixes, cached per variant of an unchanged page."""
     memo = {} if page.memo is None else page.memo
     key = ("s3", encoder.encoding, *variant)
     cached: str | None = memo.get(key)
     if cached is None:
-        cached = memo[key] = _rendered(page, encoder, row)
+        cached = memo[key] = _render_page(page, encoder, row)
     return cached
 
 
-def _rendered(page: ObjectPage, encoder: Form, row: Callable[[str, Summary], str]) -> str:
+def _render_page(page: ObjectPage, encoder: NameEncoder, row: Callable[[str, Summary], str]) -> str:
     keys = [row(encoder.name(name), summary) for name, summary in page.rows if summary is not None]
     prefixes = [
         f"<CommonPrefixes><Prefix>{encoder.name(name)}</Prefix></CommonPrefixes>"
@@ -98,7 +98,7 @@ def _rendered(page: ObjectPage, encoder: Form, row: Callable[[str, Summary], str
     return "".join(keys + prefixes)
 
 
-def _describe(summary: Summary) -> str:
+def _render_summary(summary: Summary) -> str:
     return (
         f"<LastModified>{xml_date(summary.modified_us)}</LastModified>"
         f"<ETag>&quot;{escape(summary.etag)}&quot;</ETag><Size>{summary.size}</Size>"
@@ -112,16 +112,16 @@ def _boolean(value: object) -> str:
 async def list_objects(call: Call) -> Response:
     """Handle ListObjects (version 1). As in S3, NextMarker requires a delimiter."""
     query = call.query
-    encoder = form_of(query)
+    encoder = name_encoder_of(query)
     limit = limit_of(query, "max-keys")
     marker = query.get("marker", "")
     delimiter = query.get("delimiter", "")
     page = await _page(call, marker, limit)
-    owner = _owner(call)
+    owner = _render_owner(call)
 
     def row(key: str, summary: Summary) -> str:
         return (
-            f"<Contents><Key>{key}</Key>{_describe(summary)}{owner}"
+            f"<Contents><Key>{key}</Key>{_render_summary(summary)}{owner}"
             f"<StorageClass>{summary.storage_class or STANDARD}</StorageClass></Contents>"
         )
 
@@ -145,17 +145,17 @@ async def list_objects(call: Call) -> Response:
 async def list_objects_v2(call: Call) -> Response:
     """Handle ListObjectsV2."""
     query = call.query
-    encoder = form_of(query)
+    encoder = name_encoder_of(query)
     limit = limit_of(query, "max-keys")
     token = query.get("continuation-token")
     start_after = query.get("start-after", "")
     marker = start_after if token is None else decode_token(token)
     page = await _page(call, marker, limit)
-    owner = _owner(call) if query.get("fetch-owner") == "true" else ""
+    owner = _render_owner(call) if query.get("fetch-owner") == "true" else ""
 
     def row(key: str, summary: Summary) -> str:
         return (
-            f"<Contents><Key>{key}</Key>{_describe(summary)}{owner}"
+            f"<Contents><Key>{key}</Key>{_render_summary(summary)}{owner}"
             f"<StorageClass>{summary.storage_class or STANDARD}</StorageClass></Contents>"
         )
 

@@ -22,7 +22,7 @@ MODE_HEADER = "x-amz-object-lock-mode"
 UNTIL_HEADER = "x-amz-object-lock-retain-until-date"
 HOLD_HEADER = "x-amz-object-lock-legal-hold"
 HEADERS = frozenset({name.encode() for name in (MODE_HEADER, UNTIL_HEADER, HOLD_HEADER)})
-HOLDS = frozenset({"ON", "OFF"})
+HOLD_STATUSES = frozenset({"ON", "OFF"})
 DAYS_MAX = 36_500
 YEARS_MAX = 100
 # Latest year of a retention end, which must still be a valid date when rounded up.
@@ -30,13 +30,13 @@ YEAR_MAX = 9998
 SECOND_US = 1_000_000
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}.*")
 _NUMBER = re.compile(r"-?[0-9]{1,18}")
-PAST = "The retain until date must be in the future!"
+DATE_IN_PAST = "The retain until date must be in the future!"
 
 
 # -- Bucket configuration -------------------------------------------------------------------------
 
 
-def of_configuration(node: Node) -> BucketLock:
+def parse_configuration(node: Node) -> BucketLock:
     """Parse an `<ObjectLockConfiguration>`.
 
     Raise MalformedXML or InvalidArgument if it is invalid.
@@ -97,7 +97,7 @@ def render_configuration(bucket_lock: BucketLock) -> bytes:
 # -- Version locks --------------------------------------------------------------------------------
 
 
-def of_retention(node: Node, now_us: int) -> dict[str, str]:
+def parse_retention(node: Node, now_us: int) -> dict[str, str]:
     """Parse a `<Retention>` into lock attributes.
 
     An empty document yields no attributes, which ends the retention.
@@ -116,7 +116,7 @@ def of_retention(node: Node, now_us: int) -> dict[str, str]:
     if mode not in object_lock.MODES or until_us is None:
         raise S3Error("MalformedXML")
     if until_us <= now_us:
-        raise invalid_argument("RetainUntilDate", until or "", PAST)
+        raise invalid_argument("RetainUntilDate", until or "", DATE_IN_PAST)
     return object_lock.retention(mode, until_us)
 
 
@@ -128,11 +128,11 @@ def render_retention(attributes: Mapping[str, str]) -> bytes:
     return document("Retention", element("Mode", attributes[object_lock.MODE]), until)
 
 
-def of_hold(node: Node) -> str:
+def parse_hold(node: Node) -> str:
     """Return the status of a `<LegalHold>` (ON or OFF), or raise MalformedXML."""
     node.only("Status")
     status = node.value("Status")
-    if status not in HOLDS:
+    if status not in HOLD_STATUSES:
         raise S3Error("MalformedXML")
     return status
 
@@ -147,7 +147,7 @@ def render_hold(attributes: Mapping[str, str]) -> bytes:
     return document("LegalHold", element("Status", attributes[object_lock.HOLD]))
 
 
-def of_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
+def parse_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
     """Parse the lock headers for a new version. Raise InvalidArgument if invalid."""
     if HEADERS.isdisjoint(headers):
         return {}
@@ -157,7 +157,7 @@ def of_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
     )
     result: dict[str, str] = {}
     if hold is not None:
-        if hold not in HOLDS:
+        if hold not in HOLD_STATUSES:
             message = "Legal Hold must be either of 'ON' or 'OFF'"
             raise invalid_argument(HOLD_HEADER, hold, message)
         result[object_lock.HOLD] = hold
@@ -175,7 +175,7 @@ def of_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
         message = "The retain until date must be provided in ISO 8601 format"
         raise invalid_argument(UNTIL_HEADER, until, message)
     if until_us <= now_us:
-        raise invalid_argument(UNTIL_HEADER, until, PAST)
+        raise invalid_argument(UNTIL_HEADER, until, DATE_IN_PAST)
     return result | object_lock.retention(mode, until_us)
 
 

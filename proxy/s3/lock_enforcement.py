@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proxy.s3 import checksum, chunked, lock
-from proxy.s3.authorization import may, require_addressed
+from proxy.s3.authorization import is_allowed, require_addressed
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
 from proxy.s3.sigv4 import UNSIGNED_PAYLOAD
@@ -11,51 +11,51 @@ from proxy.s3.versioning import version_of
 from store import object_lock as rules
 from store.record import ObjectRecord
 
-NEEDS_SUM = (
+CHECKSUM_REQUIRED = (
     "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with "
     "Object Lock parameters"
 )
 
 
-async def requested_lock(call: Call, *, needs_sum: bool = False) -> dict[str, str]:
+async def requested_lock(call: Call, *, needs_checksum: bool = False) -> dict[str, str]:
     """Return the lock attributes that a request sets on its new version.
 
-    The store adds the bucket's default. With `needs_sum`, a request that sets a lock must include a
-    body checksum; a signed SHA-256 counts.
+    The store adds the bucket's default. With `needs_checksum`, a request that sets a lock must
+    include a body checksum; a signed SHA-256 counts.
 
     Raises:
         S3Error: InvalidArgument, InvalidRequest or AccessDenied.
     """
-    bucket = rules.bucket_lock(call.settings)
-    attributes = lock.of_headers(call.headers, call.env.wall_us())
+    bucket = rules.bucket_lock(call.bucket_attributes)
+    attributes = lock.parse_headers(call.headers, call.env.wall_us())
     if bucket is None:
         if attributes:
             raise S3Error("InvalidRequest", "Bucket is missing ObjectLockConfiguration")
         return {}
-    if needs_sum and attributes and not _has_sum(call):
-        raise S3Error("InvalidRequest", NEEDS_SUM)
+    if needs_checksum and attributes and not _has_checksum(call):
+        raise S3Error("InvalidRequest", CHECKSUM_REQUIRED)
     for key, action in ((rules.MODE, "PutObjectRetention"), (rules.HOLD, "PutObjectLegalHold")):
         if key in attributes:
             await require_addressed(call, f"s3:{action}")
     return attributes
 
 
-def _has_sum(call: Call) -> bool:
+def _has_checksum(call: Call) -> bool:
     """Return True if the request body is covered by a checksum or signature."""
     if call.verified.signed.payload_hash not in {UNSIGNED_PAYLOAD, chunked.UNSIGNED_TRAILER}:
         return True
     return b"content-md5" in call.headers or checksum.requested_checksum(call.headers) is not None
 
 
-async def headers_of(call: Call, record: ObjectRecord) -> list[tuple[str, str]]:
+async def response_headers(call: Call, record: ObjectRecord) -> list[tuple[str, str]]:
     """Return a version's retention and legal hold headers that the caller may read."""
     attributes, version_id = record.attributes, version_of(call.query)
     headers = []
-    if rules.MODE in attributes and await may(call, "s3:GetObjectRetention", version_id):
+    if rules.MODE in attributes and await is_allowed(call, "s3:GetObjectRetention", version_id):
         headers = [
             (lock.MODE_HEADER, attributes[rules.MODE]),
             (lock.UNTIL_HEADER, lock.format_retain_until(attributes[rules.UNTIL])),
         ]
-    if rules.HOLD in attributes and await may(call, "s3:GetObjectLegalHold", version_id):
+    if rules.HOLD in attributes and await is_allowed(call, "s3:GetObjectLegalHold", version_id):
         headers.append((lock.HOLD_HEADER, attributes[rules.HOLD]))
     return headers

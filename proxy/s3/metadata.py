@@ -60,7 +60,7 @@ def content_type(headers: Mapping[bytes, bytes]) -> str:
     return header_text(value) if value else DEFAULT_TYPE
 
 
-def attributes(headers: Mapping[bytes, bytes], *, tags: bool = True) -> dict[str, str]:
+def parse_attributes(headers: Mapping[bytes, bytes], *, tags: bool = True) -> dict[str, str]:
     """Return a new object's attributes from its request headers.
 
     With `tags`, x-amz-tagging is included.
@@ -83,12 +83,12 @@ def attributes(headers: Mapping[bytes, bytes], *, tags: bool = True) -> dict[str
             fields=(("Size", str(meta_bytes)), ("MaxSizeAllowed", str(METADATA_BYTES_MAX))),
         )
     if "header:content-encoding" in result:
-        _strip_transfer(result)
+        _strip_aws_chunked(result)
     redirect = headers.get(REDIRECT_HEADER.encode())
     if redirect is not None:
         result[REDIRECT] = _redirect(redirect)
     if tags and b"x-amz-tagging" in headers:
-        encoded_tags = tagging.of_header(header_text(headers[b"x-amz-tagging"]))
+        encoded_tags = tagging.parse_header(header_text(headers[b"x-amz-tagging"]))
         if encoded_tags:
             result[tagging.ATTRIBUTE] = encoded_tags
     return result
@@ -110,7 +110,7 @@ def _check_name(name: str) -> None:
         raise invalid_argument(name, "", "Header name cannot be represented.")
 
 
-def _strip_transfer(result: dict[str, str]) -> None:
+def _strip_aws_chunked(result: dict[str, str]) -> None:
     """Remove `aws-chunked` from Content-Encoding, as it only describes the transfer."""
     original = result.pop("header:content-encoding")
     encodings = [part.strip() for part in original.split(",")]
@@ -121,7 +121,7 @@ def _strip_transfer(result: dict[str, str]) -> None:
         )
 
 
-def is_described(key: str) -> bool:
+def is_metadata(key: str) -> bool:
     """Return True for an attribute that MetadataDirective governs."""
     return key.startswith(("meta:", "header:"))
 

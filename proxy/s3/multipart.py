@@ -14,15 +14,15 @@ from core.http.server import Response
 from core.limits import LISTING_LIMIT_MAX
 from proxy.s3 import access, checksum, encryption, lock_enforcement, metadata, storage_class, upload
 from proxy.s3.call import Call, xml_date, xml_response
-from proxy.s3.copy import checksum_of, source_headers, with_source
+from proxy.s3.copy import compute_checksum, source_headers, with_source
 from proxy.s3.errors import S3Error
-from proxy.s3.lifecycle import abortion_of
-from proxy.s3.object import part_number
+from proxy.s3.lifecycle import abort_headers
+from proxy.s3.object import parse_part_number
 from proxy.s3.payload import PUT_BYTES_MAX, Payload, require_length, too_large
 from proxy.s3.range import Span, copy_span
 from proxy.s3.source import Source
 from proxy.s3.xml import document, echo, element
-from store.concurrent import each
+from store.concurrent import map_concurrently
 from store.record import (
     PARTS,
     UPLOADS,
@@ -37,11 +37,11 @@ from store.record import (
 
 CONCURRENT_MAX = 16
 # Part records per call. Other requests wait for the replicas during a call.
-DISCARDED_MAX = 32
+DISCARD_BATCH_MAX = 32
 RANK_MAX = 9999  # Limit on how often one part may be uploaded.
 
 
-async def nothing() -> AsyncIterator[bytes]:
+async def empty_body() -> AsyncIterator[bytes]:
     """Return an empty body stream."""
     pieces: tuple[bytes, ...] = ()
     for piece in pieces:
@@ -50,14 +50,14 @@ async def nothing() -> AsyncIterator[bytes]:
 
 async def create_upload(call: Call) -> Response:
     """Handle CreateMultipartUpload."""
-    attributes = metadata.attributes(call.headers)
-    attributes |= access.of_new_object(call, call.headers) | await lock_enforcement.requested_lock(
-        call
-    )
+    attributes = metadata.parse_attributes(call.headers)
+    attributes |= access.new_object_attributes(
+        call, call.headers
+    ) | await lock_enforcement.requested_lock(call)
     attributes |= upload.origin_attributes(call.identity.principal, call.headers)
     algorithm_name = call.header(b"x-amz-checksum-algorithm")
     checksum_type = call.header(b"x-amz-checksum-type")
-    response_headers = abortion_of(call.settings, call.key, call.env.wall_us())
+    response_headers = abort_headers(call.bucket_attributes, call.key, call.env.wall_us())
     if algorithm_name is not None:
         algorithm = checksum.algorithm_by_name(algorithm_name)
         checksum_type = checksum.multipart_type(algorithm, checksum_type)
@@ -76,7 +76,7 @@ async def create_upload(call: Call) -> Response:
     upload_id = call.env.random_bytes(upload.ID_DIGITS // 2).hex()
     draft = Draft(metadata.content_type(call.headers), attributes)
     where = call.name_of(upload.upload_name(call.key, upload_id), UPLOADS)
-    upload_object = await call.store.put_object(where, nothing(), lambda _: draft)
+    upload_object = await call.store.put_object(where, empty_body(), lambda _: draft)
     response_headers += encryption.response_headers(call.store, upload_object.record)
     return xml_response(
         document(
@@ -117,7 +117,7 @@ def no_such_upload(upload_id: str) -> S3Error:
 
 async def upload_part(call: Call) -> Response:
     """Handle UploadPart."""
-    number = part_number(call.query.get("partNumber"))
+    number = parse_part_number(call.query.get("partNumber"))
     require_length(call.body, call.headers)
     upload_object = await find_upload(call)
     await encryption.enter_upload(call, upload_object, number)
@@ -135,11 +135,11 @@ async def upload_part(call: Call) -> Response:
     def finish(digest: BodyDigest) -> Draft:
         payload.check_md5(digest.md5)
         value = "" if actual is None else payload.checksum
-        return Draft(upload.part_type(actual, value), {}, part_of=upload_object.where)
+        return Draft(upload.part_content_type(actual, value), {}, part_of=upload_object.where)
 
     payload.limit_size(await call.remaining_quota(payload.size, part=True))
-    where = await _new_part(call, number)
-    policy = storage_class.policy_of(upload_object.record.attributes, call.classes)
+    where = await _new_part_name(call, number)
+    policy = storage_class.policy_of(upload_object.record.attributes, call.storage_classes)
     part = await call.store.put_object(where, payload.stream(), finish, policy=policy)
     await _confirm_part(call, part)
     response_headers = [
@@ -151,13 +151,13 @@ async def upload_part(call: Call) -> Response:
     return Response(200, response_headers)
 
 
-async def _new_part(call: Call, number: int) -> ObjectName:
+async def _new_part_name(call: Call, number: int) -> ObjectName:
     """Return a record name that supersedes all existing parts with this number.
 
     Raise InvalidRequest if the part was uploaded too often.
     """
     upload_id = call.query["uploadId"]
-    existing_rows = await _rows(call, upload.part_prefix(upload_id, number))
+    existing_rows = await _list_part_rows(call, upload.part_prefix(upload_id, number))
     rank = max((upload.rank_of(row.name) for row in existing_rows), default=-1) + 1
     if rank > RANK_MAX:
         raise S3Error(
@@ -189,7 +189,7 @@ async def upload_part_copy(call: Call) -> Response:
 
     It references the source's bytes where possible, and reads them to compute a checksum.
     """
-    number = part_number(call.query.get("partNumber"))
+    number = parse_part_number(call.query.get("partNumber"))
     upload_object = await find_upload(call)
     await encryption.enter_upload(call, upload_object, number)
     header = call.header(b"x-amz-copy-source-range")
@@ -222,13 +222,13 @@ async def _store_copy(
     call: Call, source: Source, span: Span, upload_object: StoredObject, *, number: int
 ) -> StoredObject:
     await call.remaining_quota(span.length, part=True)
-    where = await _new_part(call, number)
+    where = await _new_part_name(call, number)
     algorithm, value = upload.algorithm_of(upload_object.record.attributes), ""
     if algorithm is not None:
-        value = await checksum_of(source, algorithm, span.start, span.length)
-    content_type = upload.part_type(algorithm, value)
+        value = await compute_checksum(source, algorithm, span.start, span.length)
+    content_type = upload.part_content_type(algorithm, value)
     policy = storage_class.policy_of_copy(
-        source.record.attributes, upload_object.record.attributes, call.classes
+        source.record.attributes, upload_object.record.attributes, call.storage_classes
     )
     if source.large is None and policy is None:
         draft = Draft(content_type, {}, etag=_part_etag(source, span), part_of=upload_object.where)
@@ -257,10 +257,10 @@ def _part_etag(source: Source, span: Span) -> str:
 
 async def part_rows(call: Call, upload_id: str) -> list[ObjectRow]:
     """Return all part records of an upload by number, including superseded ones."""
-    return await _rows(call, f"{upload_id}/")
+    return await _list_part_rows(call, f"{upload_id}/")
 
 
-async def _rows(call: Call, prefix: str) -> list[ObjectRow]:
+async def _list_part_rows(call: Call, prefix: str) -> list[ObjectRow]:
     rows: list[ObjectRow] = []
     marker = ""
     while True:
@@ -291,7 +291,7 @@ async def _discard_parts(call: Call, names: Sequence[str]) -> None:
             await delete_part(call, name)
 
 
-async def clear(
+async def delete_upload(
     call: Call,
     upload_object: StoredObject,
     rows: Sequence[ObjectRow],
@@ -312,9 +312,11 @@ async def clear(
             raise no_such_upload(call.query["uploadId"])
 
     adopted_names = [row.name for row in rows if row.name in used_parts]
-    for start in range(0, len(adopted_names), DISCARDED_MAX):
-        await _discard_parts(call, adopted_names[start : start + DISCARDED_MAX])
-    await each([row for row in rows if row.name not in used_parts], work, at_once=CONCURRENT_MAX)
+    for start in range(0, len(adopted_names), DISCARD_BATCH_MAX):
+        await _discard_parts(call, adopted_names[start : start + DISCARD_BATCH_MAX])
+    await map_concurrently(
+        [row for row in rows if row.name not in used_parts], work, at_once=CONCURRENT_MAX
+    )
     try:
         await call.store.delete_object(upload_object.where, check=same)
     except (S3Error, NotFound):
@@ -322,7 +324,7 @@ async def clear(
     return True
 
 
-async def cancelled(call: Call, request: str) -> bool:
+async def cancel_completion(call: Call, request: str) -> bool:
     """Prevent a completion request from creating an object from now on.
 
     Returns:
@@ -350,7 +352,7 @@ async def abort_upload(call: Call) -> Response:
         call, states=(upload.OPEN, upload.COMPLETING, upload.ABORTING)
     )
     try:
-        upload_object = await call.store.update_object(upload_object.where, upload.aborting)
+        upload_object = await call.store.update_object(upload_object.where, upload.aborting_draft)
     except NotFound as error:
         if error.code != "NoSuchObject":
             raise
@@ -358,6 +360,6 @@ async def abort_upload(call: Call) -> Response:
     request = upload_object.record.attributes.get(upload.REQUEST)
     if request is not None:
         with contextlib.suppress(S3Error):  # The completion's object remains.
-            await cancelled(call, request)
-    await clear(call, upload_object, await part_rows(call, call.query["uploadId"]))
+            await cancel_completion(call, request)
+    await delete_upload(call, upload_object, await part_rows(call, call.query["uploadId"]))
     return Response(204)

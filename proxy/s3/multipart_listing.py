@@ -11,13 +11,13 @@ from proxy.access.principal import canonical_id
 from proxy.s3 import upload
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.errors import invalid_argument
-from proxy.s3.listing import KEYS_MAX, Form, form_of, limit_of
+from proxy.s3.listing import KEYS_MAX, NameEncoder, limit_of, name_encoder_of
 from proxy.s3.multipart import CONCURRENT_MAX, find_upload, part_rows
 from proxy.s3.storage_class import STANDARD, class_of
 from proxy.s3.upload import Part
 from proxy.s3.xml import document, echo, element, optional
 from proxy.snapshot import Snapshot
-from store.concurrent import each
+from store.concurrent import map_concurrently
 from store.record import UPLOADS, ListQuery, ObjectRow
 
 
@@ -26,7 +26,7 @@ def _initiator_and_owner(call: Call, attributes: Mapping[str, str]) -> str:
     account = ownership.initiator_of(call.account, attributes)
     name = optional("DisplayName", attributes.get(upload.INITIATOR_NAME, ""))
     initiator = element("ID", attributes.get(upload.INITIATOR_ARN) or canonical_id(account)) + name
-    owning_account = ownership.owner_of(call.settings, call.account, attributes)
+    owning_account = ownership.owner_of(call.bucket_attributes, call.account, attributes)
     owner = element("ID", canonical_id(owning_account)) + (
         name if owning_account == account else ""
     )
@@ -40,7 +40,9 @@ async def list_parts(call: Call) -> Response:
     marker = _marker(query.get("part-number-marker"))
     upload_object = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))
     rows = await part_rows(call, query["uploadId"])
-    parts = [attempts[-1] for number, attempts in upload.current(rows).items() if number > marker]
+    parts = [
+        attempts[-1] for number, attempts in upload.current_parts(rows).items() if number > marker
+    ]
     page = parts[:limit]
     truncated = len(parts) > len(page) and limit > 0
     attributes = upload_object.record.attributes
@@ -63,7 +65,7 @@ async def list_parts(call: Call) -> Response:
             element("MaxParts", limit),
             element("IsTruncated", "true" if truncated else "false"),
             checksum_xml,
-            *[_part(part, tag) for part in page],
+            *[_render_part(part, tag) for part in page],
         )
     )
 
@@ -80,7 +82,7 @@ def _marker(text: str | None) -> int:
     )
 
 
-def _part(part: Part, tag: str) -> str:
+def _render_part(part: Part, tag: str) -> str:
     fields = (
         element("PartNumber", part.number)
         + element("LastModified", xml_date(part.modified_us))
@@ -92,7 +94,7 @@ def _part(part: Part, tag: str) -> str:
     return f"<Part>{fields}</Part>"
 
 
-class Row(NamedTuple):
+class UploadRow(NamedTuple):
     """An upload, or a common prefix if `upload_id` is empty."""
 
     key: str
@@ -108,11 +110,11 @@ async def list_uploads(call: Call) -> Response:
     and ID, and the delimiter may occur in the ID.
     """
     query = call.query
-    encoder = form_of(query)
+    encoder = name_encoder_of(query)
     limit = limit_of(query, "max-uploads")
     key_marker = query.get("key-marker", "")
     id_marker = query.get("upload-id-marker", "") if key_marker else ""
-    rows: list[Row] = []
+    rows: list[UploadRow] = []
     truncated = False
     if limit:
         async for row in _rows(call, key_marker, id_marker):
@@ -123,12 +125,16 @@ async def list_uploads(call: Call) -> Response:
     else:
         await call.store.get_container(call.account, call.bucket)
 
-    async def render(row: Row) -> str:
+    async def render(row: UploadRow) -> str:
         # The listing index has no initiator. An upload that has just ended keeps its row.
         where = call.name_of(upload.upload_name(row.key, row.upload_id), UPLOADS)
-        return _upload(call, row, encoder, await Snapshot(call.store, where).attributes() or {})
+        return _render_upload(
+            call, row, encoder, await Snapshot(call.store, where).attributes() or {}
+        )
 
-    uploads = await each([row for row in rows if row.upload_id], render, at_once=CONCURRENT_MAX)
+    uploads = await map_concurrently(
+        [row for row in rows if row.upload_id], render, at_once=CONCURRENT_MAX
+    )
     next_markers_xml = ""
     if truncated:
         next_markers_xml = encoder.element("NextKeyMarker", rows[-1].key)
@@ -155,7 +161,9 @@ async def list_uploads(call: Call) -> Response:
     )
 
 
-def _upload(call: Call, row: Row, encoder: Form, attributes: Mapping[str, str]) -> str:
+def _render_upload(
+    call: Call, row: UploadRow, encoder: NameEncoder, attributes: Mapping[str, str]
+) -> str:
     fields = encoder.element("Key", row.key) + element("UploadId", row.upload_id)
     fields += _initiator_and_owner(call, attributes)
     return (
@@ -164,12 +172,12 @@ def _upload(call: Call, row: Row, encoder: Form, attributes: Mapping[str, str]) 
     )
 
 
-async def _rows(call: Call, key_marker: str, id_marker: str) -> AsyncIterator[Row]:
+async def _rows(call: Call, key_marker: str, id_marker: str) -> AsyncIterator[UploadRow]:
     """Yield uploads and common prefixes after the markers, ordered by key and ID."""
     prefix = call.query.get("prefix", "")
     delimiter = call.query.get("delimiter", "")
     last_prefix = ""
-    async for stored in _stored(call, prefix, key_marker, id_marker):
+    async for stored in _upload_records(call, prefix, key_marker, id_marker):
         key, upload_id = upload.split_name(stored.name)
         if not key.startswith(prefix):
             continue
@@ -177,15 +185,15 @@ async def _rows(call: Call, key_marker: str, id_marker: str) -> AsyncIterator[Ro
         if cut < 0:
             assert stored.summary is not None
             summary = stored.summary
-            yield Row(key, upload_id, summary.modified_us, summary.storage_class or STANDARD)
+            yield UploadRow(key, upload_id, summary.modified_us, summary.storage_class or STANDARD)
             continue
         common = key[: cut + len(delimiter)]
         if common != last_prefix and common.encode() > key_marker.encode():
             last_prefix = common
-            yield Row(common, "", 0)
+            yield UploadRow(common, "", 0)
 
 
-async def _stored(
+async def _upload_records(
     call: Call, prefix: str, key_marker: str, id_marker: str
 ) -> AsyncIterator[ObjectRow]:
     """Yield the upload records after the markers. DEL sorts after every upload ID."""

@@ -19,20 +19,20 @@ from proxy.s3 import (
     xml,
 )
 from proxy.s3.authorization import (
-    at_commit,
     authorize_with_body,
-    may,
+    commit_check,
+    is_allowed,
     reauthorize,
     require_addressed,
 )
 from proxy.s3.call import Call, http_date, xml_response
 from proxy.s3.condition import delete_condition, read_condition, write_condition
 from proxy.s3.errors import S3Error, check_header_value, invalid_argument
-from proxy.s3.lifecycle import expiration_of
+from proxy.s3.lifecycle import expiration_headers
 from proxy.s3.payload import Payload, require_length
 from proxy.s3.range import Span, span_of
-from proxy.s3.source import Source, find, open_source, primed
-from proxy.s3.versioning import format_version_id, headers_of, new_version_headers, version_of
+from proxy.s3.source import Source, open_source, prime_stream, read_object
+from proxy.s3.versioning import format_version_id, new_version_headers, version_headers, version_of
 from store import object_lock
 from store.contract import Check
 from store.record import BodyDigest, Draft, ObjectRecord, PartMark
@@ -72,17 +72,17 @@ async def _read(call: Call, *, with_body: bool) -> Response:
         count = tagging.count(record.attributes[tagging.ATTRIBUTE])
         headers.append(("x-amz-tagging-count", str(count)))
     headers += (("ETag", etag), ("Last-Modified", modified), ("Accept-Ranges", "bytes"))
-    headers += headers_of(call, source.stored_object.record)
+    headers += version_headers(call, source.stored_object.record)
     if "versionId" not in query:
-        headers += expiration_of(call.settings, call.key, record)
+        headers += expiration_headers(call.bucket_attributes, call.key, record)
     headers += encryption.response_headers(call.store, record)
-    if object_lock.BUCKET in call.settings:
-        headers += await lock_enforcement.headers_of(call, source.stored_object.record)
+    if object_lock.BUCKET in call.bucket_attributes:
+        headers += await lock_enforcement.response_headers(call, source.stored_object.record)
     if query:
-        _override(call, headers)
-    span, part = _selection(call, source, headers)
+        _apply_overrides(call, headers)
+    span, part = _select_span(call, source, headers)
     if call.headers.get(b"x-amz-checksum-mode", b"").upper() == b"ENABLED":
-        _show_checksum(headers, record, part=part, whole=span is None)
+        _add_checksum_headers(headers, record, part=part, whole=span is None)
     if span is None:
         status, start, length = 200, 0, source.size
     else:
@@ -96,16 +96,16 @@ async def _read(call: Call, *, with_body: bool) -> Response:
     if source.large is None and len(inline) == source.size:
         body = inline if length == len(inline) else inline[start : start + length]
         return Response(status, headers, body)
-    return Response(status, headers, await primed(source.read(start, length)), length=length)
+    return Response(status, headers, await prime_stream(source.read(start, length)), length=length)
 
 
 async def _may_see_tags(call: Call) -> bool:
     version_id = version_of(call.query)
     name = "s3:GetObjectTagging" if version_id is None else "s3:GetObjectVersionTagging"
-    return await may(call, name, version_id)
+    return await is_allowed(call, name, version_id)
 
 
-def _selection(
+def _select_span(
     call: Call, source: Source, headers: list[tuple[str, str]]
 ) -> tuple[Span | None, PartMark | None]:
     """Return the span selected by Range or partNumber, and the part, if any.
@@ -119,7 +119,7 @@ def _selection(
             raise S3Error(
                 "InvalidRequest", "Cannot specify both Range header and partNumber query parameter"
             )
-        return _part(number, source, headers)
+        return _select_part(number, source, headers)
     if header is None or not _range_applies(call, source):
         return None, None
     return span_of(header.decode("latin-1"), source.size), None
@@ -134,30 +134,30 @@ def _range_applies(call: Call, source: Source) -> bool:
     return text in {f'"{source.etag}"', http_date(source.record.modified_us)}
 
 
-def _part(
+def _select_part(
     text: str, source: Source, headers: list[tuple[str, str]]
 ) -> tuple[Span | None, PartMark | None]:
-    number = part_number(text)
+    number = parse_part_number(text)
     parts = source.record.parts
     if not parts:
         if number != 1:
-            raise _no_part(number, 1)
+            raise _invalid_part_number(number, 1)
         return Span(0, source.size), None
     headers.append(("x-amz-mp-parts-count", str(len(parts))))
     # Parts are renumbered consecutively, because an upload may have been completed without some of
     # them.
     if number > len(parts):
-        raise _no_part(number, len(parts))
+        raise _invalid_part_number(number, len(parts))
     part = parts[number - 1]
     return Span(sum(earlier_part.size for earlier_part in parts[: number - 1]), part.size), part
 
 
-def _no_part(number: int, count: int) -> S3Error:
+def _invalid_part_number(number: int, count: int) -> S3Error:
     fields = (("ActualPartCount", str(count)), ("PartNumberRequested", str(number)))
     return S3Error("InvalidPartNumber", fields=fields)
 
 
-def part_number(text: str | None) -> int:
+def parse_part_number(text: str | None) -> int:
     """Parse a part number from 1 to 10,000, or raise InvalidArgument."""
     if text is not None and text.isascii() and text.isdigit() and len(text) < 10:
         number = int(text)
@@ -170,7 +170,7 @@ def part_number(text: str | None) -> int:
     )
 
 
-def _override(call: Call, headers: list[tuple[str, str]]) -> None:
+def _apply_overrides(call: Call, headers: list[tuple[str, str]]) -> None:
     """Apply the response-* header overrides.
 
     Raise InvalidRequest for an anonymous request, because any client can craft an unsigned URL.
@@ -188,11 +188,11 @@ def _override(call: Call, headers: list[tuple[str, str]]) -> None:
             headers.append((header, value))
 
 
-def _show_checksum(
+def _add_checksum_headers(
     headers: list[tuple[str, str]], record: ObjectRecord, *, part: PartMark | None, whole: bool
 ) -> None:
     """Add the checksum headers for a whole object or part. Other ranges have none."""
-    stored_checksum = checksum.stored(record.attributes)
+    stored_checksum = checksum.stored_checksum_of(record.attributes)
     if stored_checksum is None:
         return
     algorithm, value, kind = stored_checksum
@@ -208,8 +208,8 @@ async def put_object(call: Call) -> Response:
     """Handle PutObject."""
     headers = call.headers
     require_length(call.body, headers)
-    attributes = metadata.attributes(headers) | access.of_new_object(call, headers)
-    attributes |= await lock_enforcement.requested_lock(call, needs_sum=True)
+    attributes = metadata.parse_attributes(headers) | access.new_object_attributes(call, headers)
+    attributes |= await lock_enforcement.requested_lock(call, needs_checksum=True)
     payload = Payload(call.body, headers, call.verified)
     condition = write_condition(headers)
     content_type = metadata.content_type(headers)
@@ -225,14 +225,14 @@ async def put_object(call: Call) -> Response:
         call.where,
         payload.stream(),
         finish,
-        check=at_commit(call.authorizations, None if condition is None else condition.check),
-        policy=storage_class.policy_of(attributes, call.classes),
+        check=commit_check(call.authorizations, None if condition is None else condition.check),
+        policy=storage_class.policy_of(attributes, call.storage_classes),
     )
     response_headers = [
         ("ETag", f'"{written.record.etag}"'),
         *new_version_headers(written.record),
         *encryption.response_headers(call.store, written.record),
-        *expiration_of(call.settings, call.key, written.record),
+        *expiration_headers(call.bucket_attributes, call.key, written.record),
     ]
     if payload.algorithm is not None:
         response_headers += [
@@ -247,7 +247,7 @@ async def delete_object(call: Call) -> Response:
     condition = delete_condition(call.headers)
     version_id = version_of(call.query)
     bypass = version_id is not None and await may_bypass(call, version_id)
-    check = at_commit(call.authorizations, None if condition is None else condition.check)
+    check = commit_check(call.authorizations, None if condition is None else condition.check)
     outcome = await delete_object_or_version(call, call.key, version_id, check, bypass=bypass)
     headers: list[tuple[str, str]] = []
     if outcome.version_id is not None:
@@ -283,7 +283,9 @@ async def delete_object_or_version(
                 if marker is None
                 else DeleteResult(marker.version_id, is_marker=True)
             )
-        deleted = await call.store.delete_version(where, version_id, check=check, bypass_lock=bypass)
+        deleted = await call.store.delete_version(
+            where, version_id, check=check, bypass_lock=bypass
+        )
     except NotFound as error:
         if error.code == "NoSuchContainer":
             raise
@@ -312,16 +314,16 @@ async def may_bypass(call: Call, version_id: bytes | None) -> bool:
 
 async def get_object_tagging(call: Call) -> Response:
     """Handle GetObjectTagging. An object without tags returns an empty set."""
-    stored_object = await find(call, call.snapshot(version_of(call.query)))
+    stored_object = await read_object(call, call.snapshot(version_of(call.query)))
     encoded_tags = stored_object.record.attributes.get(tagging.ATTRIBUTE, "")
-    return xml_response(tagging.render(encoded_tags), headers_of(call, stored_object.record))
+    return xml_response(tagging.render(encoded_tags), version_headers(call, stored_object.record))
 
 
 async def put_object_tagging(call: Call) -> Response:
     """Handle PutObjectTagging."""
 
     async def read() -> str:
-        return tagging.of_document(await call.document("Tagging"), tagging.OBJECT_TAGS_MAX)
+        return tagging.parse_document(await call.read_document("Tagging"), tagging.OBJECT_TAGS_MAX)
 
     encoded_tags = await authorize_with_body(
         call, "PutObjectTagging", read(), request_tag_conditions
@@ -349,9 +351,9 @@ async def _set_tags(call: Call, encoded_tags: str) -> list[tuple[str, str]]:
         return metadata.redraft(record, attributes)
 
     version_id = version_of(call.query)
-    await find(call, call.snapshot(version_id))
+    await read_object(call, call.snapshot(version_id))
     updated = await call.store.update_object(call.where, change, touch=False, version_id=version_id)
-    return headers_of(call, updated.record)
+    return version_headers(call, updated.record)
 
 
 def render_checksum(attributes: Mapping[str, str], *, counted: bool = True) -> str:
@@ -359,7 +361,7 @@ def render_checksum(attributes: Mapping[str, str], *, counted: bool = True) -> s
 
     With `counted`, a composite value keeps its part count suffix.
     """
-    stored_checksum = checksum.stored(attributes)
+    stored_checksum = checksum.stored_checksum_of(attributes)
     if stored_checksum is None:
         return ""
     algorithm, value, kind = stored_checksum

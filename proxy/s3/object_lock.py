@@ -9,7 +9,7 @@ from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error
 from proxy.s3.metadata import redraft
 from proxy.s3.object import may_bypass
-from proxy.s3.source import find
+from proxy.s3.source import read_object
 from proxy.s3.versioning import version_of
 from store import object_lock as rules
 from store.record import Draft, ObjectRecord
@@ -31,7 +31,7 @@ async def put_object_lock_configuration(call: Call) -> Response:
 
     On a versioned bucket, it enables Object Lock permanently.
     """
-    bucket_lock = lock.of_configuration(await call.document("ObjectLockConfiguration"))
+    bucket_lock = lock.parse_configuration(await call.read_document("ObjectLockConfiguration"))
     record = await call.store.get_container(call.account, call.bucket)
     if record.attributes.get(ATTRIBUTE) != ENABLED:
         raise S3Error(
@@ -45,8 +45,8 @@ async def put_object_lock_configuration(call: Call) -> Response:
 
 async def get_object_retention(call: Call) -> Response:
     """Handle GetObjectRetention."""
-    _check_bucket(call)
-    stored_object = await find(call, call.snapshot(version_of(call.query)))
+    _require_object_lock(call)
+    stored_object = await read_object(call, call.snapshot(version_of(call.query)))
     return xml_response(lock.render_retention(stored_object.record.attributes))
 
 
@@ -55,7 +55,7 @@ async def put_object_retention(call: Call) -> Response:
     now_us = call.env.wall_us()
 
     async def read() -> dict[str, str]:
-        return lock.of_retention(await call.document("Retention"), now_us)
+        return lock.parse_retention(await call.read_document("Retention"), now_us)
 
     retention = await authorize_with_body(
         call,
@@ -64,13 +64,13 @@ async def put_object_retention(call: Call) -> Response:
         lambda lock_attributes: lock.condition_values(lock_attributes, now_us),
     )
     bypass = await may_bypass(call, version_of(call.query))
-    return await _change(call, (rules.MODE, rules.UNTIL), retention, bypass=bypass)
+    return await _replace_lock(call, (rules.MODE, rules.UNTIL), retention, bypass=bypass)
 
 
 async def get_object_legal_hold(call: Call) -> Response:
     """Handle GetObjectLegalHold."""
-    _check_bucket(call)
-    stored_object = await find(call, call.snapshot(version_of(call.query)))
+    _require_object_lock(call)
+    stored_object = await read_object(call, call.snapshot(version_of(call.query)))
     return xml_response(lock.render_hold(stored_object.record.attributes))
 
 
@@ -78,7 +78,7 @@ async def put_object_legal_hold(call: Call) -> Response:
     """Handle PutObjectLegalHold."""
 
     async def read() -> dict[str, str]:
-        return {rules.HOLD: lock.of_hold(await call.document("LegalHold"))}
+        return {rules.HOLD: lock.parse_hold(await call.read_document("LegalHold"))}
 
     legal_hold = await authorize_with_body(
         call,
@@ -86,19 +86,19 @@ async def put_object_legal_hold(call: Call) -> Response:
         read(),
         lambda lock_attributes: lock.condition_values(lock_attributes, 0),
     )
-    return await _change(call, (rules.HOLD,), legal_hold)
+    return await _replace_lock(call, (rules.HOLD,), legal_hold)
 
 
-def _check_bucket(call: Call) -> None:
-    if rules.BUCKET not in call.settings:
+def _require_object_lock(call: Call) -> None:
+    if rules.BUCKET not in call.bucket_attributes:
         raise S3Error("InvalidRequest", "Bucket is missing Object Lock Configuration")
 
 
-async def _change(
+async def _replace_lock(
     call: Call, keys: tuple[str, ...], lock_attributes: dict[str, str], *, bypass: bool = False
 ) -> Response:
     """Replace a version's lock attributes. The store checks that the change is allowed."""
-    _check_bucket(call)
+    _require_object_lock(call)
 
     def change(record: ObjectRecord) -> Draft:
         reauthorize(call, record)
@@ -106,7 +106,7 @@ async def _change(
         return redraft(record, others | lock_attributes)
 
     version_id = version_of(call.query)
-    await find(call, call.snapshot(version_id))
+    await read_object(call, call.snapshot(version_id))
     await call.store.update_object(
         call.where, change, touch=False, version_id=version_id, bypass_lock=bypass
     )

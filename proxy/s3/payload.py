@@ -68,7 +68,7 @@ class Payload:
         self.content_md5 = None if md5 is None else hex_of_md5(md5)
         mode = verified.signed.payload_hash
         if mode in chunked.MODES:
-            self._decode(mode, headers)
+            self._init_decoder(mode, headers)
         elif mode != UNSIGNED_PAYLOAD:
             if len(mode) != 64 or not _HEX_DIGITS.issuperset(mode):
                 raise S3Error(
@@ -85,7 +85,7 @@ class Payload:
         if self.size is not None and self.size > size_max:
             raise too_large(self.size, size_max)
 
-    def _decode(self, mode: str, headers: Mapping[bytes, bytes]) -> None:
+    def _init_decoder(self, mode: str, headers: Mapping[bytes, bytes]) -> None:
         """Set up the aws-chunked decoder."""
         self.size = chunked.decoded_length(headers.get(b"x-amz-decoded-content-length"))
         announced: frozenset[str] = frozenset()
@@ -94,7 +94,7 @@ class Payload:
         chain = None
         if mode != chunked.UNSIGNED_TRAILER:
             signed = self._verified.signed
-            chain = chunked.Chain(
+            chain = chunked.SignatureChain(
                 self._verified.key, signed.timestamp, signed.scope.text, signed.signature
             )
         self._decoder = chunked.Decoder(mode, self.size, chain=chain, announced=announced)

@@ -15,7 +15,7 @@ from core.env import Env
 from core.http.server import Body, Response
 from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.authorization import write_context
-from proxy.caller import ANONYMOUS_IDENTITY, Identity, KeyOf
+from proxy.caller import ANONYMOUS_IDENTITY, AccessKeyLookup, Identity
 from proxy.s3 import (
     access,
     acl,
@@ -27,17 +27,17 @@ from proxy.s3 import (
     storage_class,
     tagging,
 )
-from proxy.s3.authorization import at_commit, require_addressed
+from proxy.s3.authorization import commit_check, require_addressed
 from proxy.s3.call import Call, xml_response
 from proxy.s3.checksum import Algorithm, Hasher
 from proxy.s3.errors import S3Error, check_header_value, not_implemented
-from proxy.s3.form import Form, boundary_of
+from proxy.s3.form import FormParser, boundary_of
 from proxy.s3.payload import PUT_BYTES_MAX, hex_of_md5, too_large
 from proxy.s3.post_policy import LengthRange, Policy
 from proxy.s3.route import check_key
 from proxy.s3.sigv4 import parse_time
-from proxy.s3.storage_class import Policies
-from proxy.s3.versioning import headers_of
+from proxy.s3.storage_class import PolicyByClass
+from proxy.s3.versioning import version_headers
 from proxy.s3.xml import document, echo, element, parse, url_encoded
 from store.record import BodyDigest, Draft, StoredObject
 
@@ -46,19 +46,19 @@ _HEADERS = ("cache-control", "content-disposition", "content-encoding", "expires
 _AS_HEADERS = encryption.HEADERS | {b"x-amz-storage-class", metadata.REDIRECT_HEADER.encode()}
 
 
-class Upload(NamedTuple):
+class FormUpload(NamedTuple):
     """The context of a form upload: destination, body and key lookup.
 
-    `call_of` builds the equivalent `Call` for an identity and an object key.
+    `new_call` builds the equivalent `Call` for an identity and an object key.
     """
 
-    call_of: Callable[[Identity, str], Awaitable[Call]]
+    new_call: Callable[[Identity, str], Awaitable[Call]]
     env: Env
-    key_of: KeyOf
+    lookup_key: AccessKeyLookup
     region: str
     bucket: str
     body: Body
-    classes: Policies
+    classes: PolicyByClass
 
 
 def is_form(headers: Mapping[bytes, bytes]) -> bool:
@@ -74,12 +74,12 @@ async def reject_signed(call: Call) -> Response:
     raise S3Error("MethodNotAllowed", fields=(("Method", call.method), ("ResourceType", "BUCKET")))
 
 
-async def post_object(upload: Upload, content_type: str) -> Response:
+async def post_object(upload: FormUpload, content_type: str) -> Response:
     """Handle PostObject, raising S3Error on failure.
 
     Nothing is stored before the policy has been checked.
     """
-    form = Form(boundary_of(content_type))
+    form = FormParser(boundary_of(content_type))
     first_pieces = await _read_fields(upload.body, form)
     fields = form.fields
     policy, identity = await _verify_form(upload, fields)
@@ -87,16 +87,16 @@ async def post_object(upload: Upload, content_type: str) -> Response:
     if policy is not None:
         policy.check({**fields, "key": key, "bucket": upload.bucket}, upload.env.wall_us() / 1e6)
     draft = _draft(form)
-    call = await upload.call_of(identity, key)
+    call = await upload.new_call(identity, key)
     headers = {name.encode("utf-8", "replace"): value.encode() for name, value in fields.items()}
     _set_condition_values(call, headers, draft)
     await require_addressed(call, "s3:PutObject")
     if "tagging" in fields:
         await require_addressed(call, "s3:PutObjectTagging")
-    call.store = encryption.store_of(call.store, "PostObject", headers)
+    call.store = encryption.store_for_request(call.store, "PostObject", headers)
     acl_headers = {acl.CANNED_HEADER: fields["acl"].encode()} if "acl" in fields else {}
-    draft.attributes.update(access.of_new_object(call, acl_headers))
-    written = await _store(
+    draft.attributes.update(access.new_object_attributes(call, acl_headers))
+    written = await _store_file(
         call, form, first_pieces, length=None if policy is None else policy.length, draft=draft
     )
     return _success_response(call, fields, key, written)
@@ -121,7 +121,9 @@ def _set_condition_values(call: Call, headers: Mapping[bytes, bytes], draft: Dra
         }
 
 
-async def _verify_form(upload: Upload, fields: Mapping[str, str]) -> tuple[Policy | None, Identity]:
+async def _verify_form(
+    upload: FormUpload, fields: Mapping[str, str]
+) -> tuple[Policy | None, Identity]:
     """Verify a form's signature, and return its policy and signer.
 
     An unsigned form yields no policy and the anonymous caller. Raise AccessDenied on failure.
@@ -129,7 +131,7 @@ async def _verify_form(upload: Upload, fields: Mapping[str, str]) -> tuple[Polic
     access = post_policy.access_key_of(fields)
     if not access and "policy" not in fields:
         return None, ANONYMOUS_IDENTITY
-    signer = await upload.key_of(access, fields.get("x-amz-security-token", ""))
+    signer = await upload.lookup_key(access, fields.get("x-amz-security-token", ""))
     signed = post_policy.verify(
         fields, secret=signer.secret if signer else None, region=upload.region
     )
@@ -137,7 +139,7 @@ async def _verify_form(upload: Upload, fields: Mapping[str, str]) -> tuple[Polic
     return post_policy.parse(signed), signer.identity
 
 
-async def _read_fields(body: Body, form: Form) -> list[bytes]:
+async def _read_fields(body: Body, form: FormParser) -> list[bytes]:
     """Read up to the file, and return the file data that has already arrived."""
     while chunk := await body.read():
         pieces = form.feed(chunk)
@@ -147,7 +149,7 @@ async def _read_fields(body: Body, form: Form) -> list[bytes]:
     raise S3Error("MalformedPOSTRequest")
 
 
-def _key(form: Form) -> str:
+def _key(form: FormParser) -> str:
     """Return the object key with `${filename}` substituted.
 
     Raise InvalidArgument or KeyTooLongError if it is invalid.
@@ -166,7 +168,7 @@ def _key(form: Form) -> str:
     return key
 
 
-def _draft(form: Form) -> Draft:
+def _draft(form: FormParser) -> Draft:
     """Return the object draft for a form, raising the same errors as a PUT would."""
     fields = form.fields
     for name, value in fields.items():
@@ -177,9 +179,9 @@ def _draft(form: Form) -> Draft:
     headers = {
         name.encode(): value.encode() for name, value in fields.items() if _is_header_field(name)
     }
-    attributes = metadata.attributes(headers, tags=False)
+    attributes = metadata.parse_attributes(headers, tags=False)
     if "tagging" in fields:
-        encoded_tags = tagging.of_document(
+        encoded_tags = tagging.parse_document(
             parse(fields["tagging"].encode(), "Tagging"), tagging.OBJECT_TAGS_MAX
         )
         if encoded_tags:
@@ -196,11 +198,16 @@ def _is_header_field(name: str) -> bool:
     )
 
 
-async def _store(
-    call: Call, form: Form, first_pieces: list[bytes], *, length: LengthRange | None, draft: Draft
+async def _store_file(
+    call: Call,
+    form: FormParser,
+    first_pieces: list[bytes],
+    *,
+    length: LengthRange | None,
+    draft: Draft,
 ) -> StoredObject:
     headers = {name.encode("utf-8", "replace"): v.encode() for name, v in form.fields.items()}
-    declared = checksum.of_headers(headers)
+    declared = checksum.parse_headers(headers)
     algorithm = None if declared is None else declared[0]
     md5 = form.fields.get("content-md5")
     expected = None if md5 is None else hex_of_md5(md5.encode())
@@ -221,10 +228,10 @@ async def _store(
         None if length is None else length.high,
     )
     size_max = min(size for size in sizes if size is not None)
-    stream = _file(call.body, form, first_pieces, size_max=size_max, hasher=hasher)
-    storage_policy = storage_class.policy_of(draft.attributes, call.classes)
+    stream = _stream_file(call.body, form, first_pieces, size_max=size_max, hasher=hasher)
+    storage_policy = storage_class.policy_of(draft.attributes, call.storage_classes)
     return await call.store.put_object(
-        call.where, stream, finish, check=at_commit(call.authorizations), policy=storage_policy
+        call.where, stream, finish, check=commit_check(call.authorizations), policy=storage_policy
     )
 
 
@@ -247,9 +254,9 @@ def _check_length(limit: LengthRange | None, size: int) -> None:
         )
 
 
-async def _file(
+async def _stream_file(
     body: Body,
-    form: Form,
+    form: FormParser,
     first_pieces: list[bytes],
     *,
     size_max: int,
@@ -284,9 +291,9 @@ def _success_response(
         separator = "&" if urlsplit(redirect).query else "?"
         query_string = urlencode({"bucket": call.bucket, "key": key, "etag": etag})
         return Response(303, [("ETag", etag), ("Location", redirect + separator + query_string)])
-    headers = [("ETag", etag), ("Location", location), *headers_of(call, written.record)]
+    headers = [("ETag", etag), ("Location", location), *version_headers(call, written.record)]
     headers += encryption.response_headers(call.store, written.record)
-    stored_checksum = checksum.stored(written.record.attributes)
+    stored_checksum = checksum.stored_checksum_of(written.record.attributes)
     if stored_checksum is not None:
         algorithm, value, kind = stored_checksum
         headers += [(algorithm.header, value), ("x-amz-checksum-type", kind)]

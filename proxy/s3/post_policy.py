@@ -24,7 +24,7 @@ from proxy.s3.errors import S3Error
 
 CONDITIONS_MAX = 1000
 _EXPIRATION = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d{1,9})?Z", re.ASCII)
-_UNCONDITIONED = frozenset({"policy", "signature", "awsaccesskeyid", "x-amz-signature", "file"})
+_EXEMPT_FIELDS = frozenset({"policy", "signature", "awsaccesskeyid", "x-amz-signature", "file"})
 
 
 class LengthRange(NamedTuple):
@@ -41,7 +41,7 @@ class Condition(NamedTuple):
     name: str
     value: str
 
-    def holds(self, actual: str) -> bool:
+    def matches(self, actual: str) -> bool:
         """Return True if a field's value satisfies the condition."""
         if self.operator == "eq":
             return actual == self.value
@@ -62,7 +62,7 @@ class Policy(NamedTuple):
         if now_s >= self.expires_s:
             raise S3Error("AccessDenied", "Invalid according to Policy: Policy expired.")
         for condition in self.conditions:
-            if not condition.holds(fields.get(condition.name, "")):
+            if not condition.matches(fields.get(condition.name, "")):
                 failed_condition = [condition.operator, "$" + condition.name, condition.value]
                 raise S3Error(
                     "AccessDenied",
@@ -74,7 +74,7 @@ class Policy(NamedTuple):
             name
             for name in fields
             if name not in covered_fields
-            and name not in _UNCONDITIONED
+            and name not in _EXEMPT_FIELDS
             and not name.startswith("x-ignore-")
         ]
         if extra:

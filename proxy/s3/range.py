@@ -31,7 +31,7 @@ def span_of(header: str, size: int) -> Span | None:
     if not equals or unit.strip().lower() != "bytes":
         return None
     first, dash, last = (part.strip() for part in spec.strip().partition("-"))
-    if not dash or not (_number(first) or not first) or not (_number(last) or not last):
+    if not dash or not (_is_number(first) or not first) or not (_is_number(last) or not last):
         return None
     if not first:
         return _suffix(last, size, header)
@@ -60,7 +60,7 @@ def copy_span(header: str, size: int) -> Span:
     """
     unit, equals, spec = header.partition("=")
     first, dash, last = spec.partition("-")
-    if unit != "bytes" or not equals or not dash or not _number(first) or not _number(last):
+    if unit != "bytes" or not equals or not dash or not _is_number(first) or not _is_number(last):
         raise invalid_argument(
             "x-amz-copy-source-range",
             header,
@@ -84,7 +84,7 @@ def unsatisfiable(header: str, size: int) -> S3Error:
     )
 
 
-def _number(text: str) -> bool:
+def _is_number(text: str) -> bool:
     """Return True for a decimal number, even a huge one.
 
     Some clients request the end of an object as the last byte of 2^64.

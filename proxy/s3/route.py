@@ -49,7 +49,7 @@ class Operation(NamedTuple):
     built: bool = True
 
 
-def _table() -> dict[str, Operation]:
+def _operations() -> dict[str, Operation]:
     table = {
         "ListBuckets": Operation("GET", SERVICE, ""),
         "CreateBucket": Operation("PUT", BUCKET, ""),
@@ -128,7 +128,7 @@ def _table() -> dict[str, Operation]:
         table[f"Put{name}"] = Operation("PUT", BUCKET, selector, built=False)
     for name, selector in DELETABLE.items():
         table[f"Delete{name}"] = Operation("DELETE", BUCKET, selector)
-    for name, (method, level, selector) in NOT_BUILT.items():
+    for name, (method, level, selector) in UNIMPLEMENTED.items():
         table[name] = Operation(method, level, selector, built=False)
     return table
 
@@ -141,7 +141,7 @@ CONFIGURATIONS = {
 DELETABLE = {
     "BucketReplication": "replication",
 }
-NOT_BUILT = {
+UNIMPLEMENTED = {
     "CreateBucketMetadataConfiguration": ("POST", BUCKET, "metadataConfiguration"),
     "CreateBucketMetadataTableConfiguration": ("POST", BUCKET, "metadataTable"),
     "CreateSession": ("GET", BUCKET, "session"),
@@ -180,7 +180,7 @@ NOT_BUILT = {
     "UpdateBucketMetadataJournalTableConfiguration": ("PUT", BUCKET, "metadataJournalTable"),
 }
 
-OPERATIONS = _table()
+OPERATIONS = _operations()
 _BY_SELECTOR = {
     (operation.method, operation.level, operation.selector): name
     for name, operation in OPERATIONS.items()
@@ -215,8 +215,8 @@ def target_of(path: str, host: str, domains: Sequence[str]) -> Target:
     rest = path[1:]
     if not bucket:
         bucket, _, rest = rest.partition("/")
-        bucket = decoded(bucket)
-    key = decoded(rest)
+        bucket = percent_decode(bucket)
+    key = percent_decode(rest)
     if len(key) > limits.OBJECT_NAME_BYTES_MAX // 4:
         check_key(key)
     if not bucket and key:
@@ -255,7 +255,7 @@ def bucket_of_host(host: str, domains: Sequence[str]) -> str:
     return best
 
 
-def decoded(text: str) -> str:
+def percent_decode(text: str) -> str:
     """Percent-decode part of a path. Raise InvalidURI for a bad escape, invalid UTF-8 or NUL."""
     if "%" not in text:
         return text

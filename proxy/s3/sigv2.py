@@ -23,8 +23,8 @@ from proxy.s3.sigv4 import (
     SKEW_MAX_S,
     UNSIGNED_PAYLOAD,
     Message,
+    ParsedSignature,
     Scope,
-    Signed,
     Verified,
     basic_time,
     iso_time,
@@ -44,7 +44,7 @@ _COVERED = frozenset(
         "versions", "website",
     }
 )  # fmt: skip
-_HARMLESS = frozenset(
+_UNSIGNED_READ_SELECTORS = frozenset(
     {"list-type", "attributes", "encryption", "publicAccessBlock", "policyStatus"}
 )
 
@@ -73,7 +73,7 @@ def verify(message: Message, *, bucket: str, secret: str | None, now_s: int) -> 
     """
     authorization = message.headers.get(b"authorization")
     if authorization:
-        access_key, signature = _of_header(authorization)
+        access_key, signature = _parse_header(authorization)
         date, seconds = _date(message.headers)
         if abs(now_s - seconds) > SKEW_MAX_S:
             raise S3Error(
@@ -85,7 +85,7 @@ def verify(message: Message, *, bucket: str, secret: str | None, now_s: int) -> 
                 ),
             )
     else:
-        access_key, signature, date, seconds = _of_query(message, now_s)
+        access_key, signature, date, seconds = _parse_query(message, now_s)
     to_sign = string_to_sign(message, date, bucket)
     key = (secret or "unknown").encode()
     is_valid = _matches(key, to_sign, signature)
@@ -99,7 +99,9 @@ def verify(message: Message, *, bucket: str, secret: str | None, now_s: int) -> 
         raise _mismatch(access_key, to_sign, signature)
     _check_coverage(message)
     scope = Scope(access_key, "", "", "s3", (), frozenset(), b"")
-    return Verified(Signed(scope, basic_time(seconds), signature, _payload(message.headers)), b"")
+    return Verified(
+        ParsedSignature(scope, basic_time(seconds), signature, _payload(message.headers)), b""
+    )
 
 
 def _matches(key: bytes, to_sign: bytes, signature: str) -> bool:
@@ -108,7 +110,7 @@ def _matches(key: bytes, to_sign: bytes, signature: str) -> bool:
     return hmac.compare_digest(expected, signature.encode("utf-8", "replace"))
 
 
-def _of_header(authorization: bytes) -> tuple[str, str]:
+def _parse_header(authorization: bytes) -> tuple[str, str]:
     access_key, colon, signature = authorization[len(_PREFIX) :].decode("latin-1").partition(":")
     if not colon or not access_key.strip() or not signature.strip():
         raise S3Error(
@@ -119,7 +121,7 @@ def _of_header(authorization: bytes) -> tuple[str, str]:
     return access_key.strip(), signature.strip()
 
 
-def _of_query(message: Message, now_s: int) -> tuple[str, str, bytes, int]:
+def _parse_query(message: Message, now_s: int) -> tuple[str, str, bytes, int]:
     """Return the key, the signature, and Expires as bytes and as a number.
 
     Raise AccessDenied if they are missing, invalid or expired.
@@ -186,11 +188,11 @@ def string_to_sign(message: Message, date: bytes, bucket: str) -> bytes:
 def _check_coverage(message: Message) -> None:
     """Reject unsigned parameters that would determine the operation."""
     for name, value in message.pairs:
-        if (is_selector(name) or not value) and name not in _COVERED | _HARMLESS:
+        if (is_selector(name) or not value) and name not in _COVERED | _UNSIGNED_READ_SELECTORS:
             raise S3Error(
                 "InvalidRequest", f"The parameter {name} requires AWS Signature Version 4."
             )
-        if name in _HARMLESS and message.method not in {"GET", "HEAD"}:
+        if name in _UNSIGNED_READ_SELECTORS and message.method not in {"GET", "HEAD"}:
             raise S3Error(
                 "InvalidRequest", f"The parameter {name} requires AWS Signature Version 4."
             )

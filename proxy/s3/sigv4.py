@@ -36,7 +36,7 @@ CACHED_BYTES_MAX = 1024
 _UNRESERVED = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~"
 _PATH_SAFE = _UNRESERVED + b"/"
 # Signature parameters and body transfer settings, which are never promoted to headers.
-_NOT_MOVED = frozenset(
+_NOT_PROMOTED = frozenset(
     {
         b"x-amz-algorithm",
         b"x-amz-checksum-crc32",
@@ -81,7 +81,7 @@ class Scope(NamedTuple):
         return f"{self.date}/{self.region}/{self.service}/aws4_request"
 
 
-class Signed(NamedTuple):
+class ParsedSignature(NamedTuple):
     """A parsed authorization.
 
     `timestamp` is in ISO 8601 basic format, and `expires_s` is set only for presigned URLs.
@@ -102,7 +102,7 @@ class Signed(NamedTuple):
 class Verified(NamedTuple):
     """A verified signature. `key` is the signing key, needed for chunk signatures."""
 
-    signed: Signed
+    signed: ParsedSignature
     key: bytes
 
 
@@ -115,7 +115,7 @@ def unsigned(headers: Mapping[bytes, bytes]) -> Verified:
     if payload.startswith("STREAMING-AWS4"):
         raise S3Error("AccessDenied")
     scope = Scope("", "", "", "s3", (), frozenset(), b"")
-    return Verified(Signed(scope, "", "", payload), b"")
+    return Verified(ParsedSignature(scope, "", "", payload), b"")
 
 
 class Message(NamedTuple):
@@ -141,7 +141,7 @@ class Message(NamedTuple):
 # -- Parsing --------------------------------------------------------------------------------------
 
 
-def parse(message: Message) -> Signed | None:
+def parse(message: Message) -> ParsedSignature | None:
     """Parse a request's authorization, or return None if it has none.
 
     A malformed one raises S3Error with the code that the reference specifies.
@@ -166,12 +166,12 @@ def parse(message: Message) -> Signed | None:
     return None
 
 
-def _parse_header(authorization: bytes, headers: Mapping[bytes, bytes]) -> Signed:
+def _parse_header(authorization: bytes, headers: Mapping[bytes, bytes]) -> ParsedSignature:
     if not authorization.startswith(_PREFIX):
         raise _unsupported(authorization)
     prefix, separator, tail = authorization.rpartition(b"Signature=")
     if not separator or b"," in tail:  # The components are not in the usual order.
-        prefix, tail = _reordered(authorization)
+        prefix, tail = _split_reordered(authorization)
     # Cache only headers of realistic size, so that the cache stays small.
     read = _scope_of_header if len(prefix) <= CACHED_BYTES_MAX else _scope_of_header.__wrapped__
     scope = read(prefix)
@@ -181,10 +181,10 @@ def _parse_header(authorization: bytes, headers: Mapping[bytes, bytes]) -> Signe
         raise S3Error(
             "InvalidRequest", "Missing required header for this request: x-amz-content-sha256"
         )
-    return Signed(scope, _header_time(headers), signature, _text(payload_hash))
+    return ParsedSignature(scope, _header_time(headers), signature, _text(payload_hash))
 
 
-def _reordered(authorization: bytes) -> tuple[bytes, bytes]:
+def _split_reordered(authorization: bytes) -> tuple[bytes, bytes]:
     """Split an Authorization header as if `Signature` were its last component."""
     parts = [part.strip() for part in authorization[len(_PREFIX) :].split(b",")]
     tails = [part[10:] for part in parts if part.startswith(b"Signature=")]
@@ -247,7 +247,7 @@ def _header_time(headers: Mapping[bytes, bytes]) -> str:
     raise S3Error("AccessDenied", "AWS authentication requires a valid Date or x-amz-date header")
 
 
-def _parse_query(message: Message) -> Signed:
+def _parse_query(message: Message) -> ParsedSignature:
     fields: dict[str, str] = {}
     for name, value in message.pairs:
         if name.startswith("X-Amz-"):
@@ -265,7 +265,7 @@ def _parse_query(message: Message) -> Signed:
         raise _bad_query("X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"")
     header_hash = message.headers.get(b"x-amz-content-sha256")
     payload_hash = fields.get("X-Amz-Content-Sha256") or UNSIGNED_PAYLOAD
-    return Signed(
+    return ParsedSignature(
         scope,
         timestamp,
         _signature(fields["X-Amz-Signature"].encode("latin-1", "replace"), _bad_query),
@@ -349,7 +349,7 @@ def iso_time(seconds: int) -> str:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S.000Z")
 
 
-def with_query(headers: Mapping[bytes, bytes], pairs: Pairs) -> Mapping[bytes, bytes]:
+def merge_query_headers(headers: Mapping[bytes, bytes], pairs: Pairs) -> Mapping[bytes, bytes]:
     """Merge the x-amz-* parameters of a presigned query into the request headers.
 
     SDKs move x-amz-* headers into the query when presigning, and S3 reads them from there. A real
@@ -362,7 +362,7 @@ def with_query(headers: Mapping[bytes, bytes], pairs: Pairs) -> Mapping[bytes, b
     promoted = {}
     for name, value in pairs:
         header = name.lower().encode("utf-8", "replace")
-        if not header.startswith(b"x-amz-") or header in _NOT_MOVED or header in headers:
+        if not header.startswith(b"x-amz-") or header in _NOT_PROMOTED or header in headers:
             continue
         check_header_value(name, value)
         promoted[header] = value.encode()
@@ -385,19 +385,23 @@ def canonical_query(pairs: Pairs) -> bytes:
     if not pairs:
         return b""
     encoded = sorted(
-        (_encoded(name), _encoded(value)) for name, value in pairs if name != "X-Amz-Signature"
+        (_uri_encode(name), _uri_encode(value))
+        for name, value in pairs
+        if name != "X-Amz-Signature"
     )
     return b"&".join([name + b"=" + value for name, value in encoded])
 
 
-def _encoded(text: str) -> bytes:
+def _uri_encode(text: str) -> bytes:
     raw = text.encode("utf-8", "surrogateescape")
     if not raw.translate(None, _UNRESERVED):
         return raw
     return quote_from_bytes(raw, safe="-._~").encode()
 
 
-def canonical_request(message: Message, signed: Signed, path: bytes | None = None) -> bytes:
+def canonical_request(
+    message: Message, signed: ParsedSignature, path: bytes | None = None
+) -> bytes:
     """Return the canonical request as bytes. `path` overrides the canonical path."""
     if path is None:
         path = canonical_path(message.path)
@@ -421,7 +425,7 @@ def signing_key(secret: str, date: str, region: str, service: str) -> bytes:
     return key
 
 
-def string_to_sign(canonical: bytes, signed: Signed) -> bytes:
+def string_to_sign(canonical: bytes, signed: ParsedSignature) -> bytes:
     """Return the string to sign for a canonical request."""
     digest = hashlib.sha256(canonical).hexdigest()
     return f"{ALGORITHM}\n{signed.timestamp}\n{signed.scope.text}\n{digest}".encode(
@@ -430,7 +434,7 @@ def string_to_sign(canonical: bytes, signed: Signed) -> bytes:
 
 
 def verify(
-    message: Message, signed: Signed, *, secret: str | None, region: str, now_s: int
+    message: Message, signed: ParsedSignature, *, secret: str | None, region: str, now_s: int
 ) -> Verified:
     """Verify a request's scope, time and signature, raising S3Error on failure.
 
@@ -457,7 +461,7 @@ def verify(
     return Verified(signed, key)
 
 
-def _matches(key: bytes, to_sign: bytes, signed: Signed) -> bool:
+def _matches(key: bytes, to_sign: bytes, signed: ParsedSignature) -> bool:
     """Compare a signature with the expected one in constant time."""
     expected = hmac.digest(key, to_sign, "sha256").hex()
     return hmac.compare_digest(expected.encode(), signed.signature.encode("latin-1", "replace"))
@@ -471,7 +475,7 @@ def region_matches(signed_region: str, region: str) -> bool:
     return signed_region in {region, "", "auto"}
 
 
-def _check_scope(signed: Signed, region: str) -> None:
+def _check_scope(signed: ParsedSignature, region: str) -> None:
     scope = signed.scope
     malformed = _bad_credential if signed.presigned else _malformed
     if not region_matches(scope.region, region):
@@ -501,7 +505,7 @@ def _check_signed_headers(headers: Mapping[bytes, bytes], scope: Scope) -> None:
         )
 
 
-def _check_time(signed: Signed, now_s: int) -> None:
+def _check_time(signed: ParsedSignature, now_s: int) -> None:
     seconds = parse_time(signed.timestamp)
     assert seconds is not None
     if signed.expires_s is None:
@@ -556,7 +560,7 @@ def _unsupported(authorization: bytes) -> S3Error:
     )
 
 
-def _mismatch(signed: Signed, canonical: bytes, to_sign: bytes) -> S3Error:
+def _mismatch(signed: ParsedSignature, canonical: bytes, to_sign: bytes) -> S3Error:
     """Return a SignatureDoesNotMatch error with the inputs, to help debug a client.
 
     It never includes the expected signature.

@@ -18,7 +18,7 @@ from proxy.s3.errors import S3Error
 from proxy.s3.versioning import marker_headers
 from proxy.snapshot import Snapshot
 from store.contract import Store
-from store.object_lock import ELSEWHERE
+from store.object_lock import INDIRECT_KEYS
 from store.record import ObjectRecord, StoredObject
 
 
@@ -55,8 +55,8 @@ async def open_source(call: Call, snapshot: Snapshot) -> Source:
 
     Raise NotFound or S3Error if it cannot be read.
     """
-    stored_object = await find(call, snapshot)
-    if ELSEWHERE.isdisjoint(stored_object.record.attributes):
+    stored_object = await read_object(call, snapshot)
+    if INDIRECT_KEYS.isdisjoint(stored_object.record.attributes):
         await encryption.check_source(call, stored_object)
         return Source(call.store, stored_object, None)
 
@@ -81,7 +81,7 @@ async def open_source(call: Call, snapshot: Snapshot) -> Source:
     return Source(call.store, stored_object, large_object)
 
 
-async def find(call: Call, snapshot: Snapshot) -> StoredObject:
+async def read_object(call: Call, snapshot: Snapshot) -> StoredObject:
     """Read an object or version.
 
     Raise NotFound if it is missing, or MethodNotAllowed if the version is a delete marker.
@@ -100,7 +100,7 @@ async def find(call: Call, snapshot: Snapshot) -> StoredObject:
     return stored_object
 
 
-class Primed:
+class PrimedStream:
     """A stream whose first piece is read early, before the response starts.
 
     A failure of that read can still become an error document.
@@ -110,7 +110,7 @@ class Primed:
         self._stream = stream
         self._first: bytes | None = first
 
-    def __aiter__(self) -> Primed:
+    def __aiter__(self) -> PrimedStream:
         return self
 
     async def __anext__(self) -> bytes:
@@ -127,6 +127,6 @@ class Primed:
             await close()
 
 
-async def primed(stream: AsyncIterator[bytes]) -> Primed:
+async def prime_stream(stream: AsyncIterator[bytes]) -> PrimedStream:
     """Read the first piece of a stream."""
-    return Primed(stream, await anext(stream, b""))
+    return PrimedStream(stream, await anext(stream, b""))

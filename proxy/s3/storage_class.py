@@ -30,18 +30,18 @@ IMMEDIATE = (
 
 # Allowed lifecycle transitions. As Amazon documents, objects move only to classes for less frequent
 # access.
-_ONWARD = ("STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR")
-ONWARD = {
-    STANDARD: _ONWARD,
-    "REDUCED_REDUNDANCY": _ONWARD,
-    "STANDARD_IA": _ONWARD[1:],
-    "INTELLIGENT_TIERING": _ONWARD[2:],
+_COLDER_CLASSES = ("STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR")
+TRANSITIONS = {
+    STANDARD: _COLDER_CLASSES,
+    "REDUCED_REDUNDANCY": _COLDER_CLASSES,
+    "STANDARD_IA": _COLDER_CLASSES[1:],
+    "INTELLIGENT_TIERING": _COLDER_CLASSES[2:],
 }
 
-Policies = Mapping[str, str]  # Storage policy names by class.
+PolicyByClass = Mapping[str, str]  # Storage policy names by class.
 
 
-def checked(configured: Policies, policies: Sequence[Policy]) -> Policies:
+def validate_mapping(configured: PolicyByClass, policies: Sequence[Policy]) -> PolicyByClass:
     """Validate and return the configured mapping of classes to policies.
 
     Raises:
@@ -89,18 +89,22 @@ def class_of(attributes: Mapping[str, str]) -> str:
     return attributes.get(STORAGE_CLASS, STANDARD)
 
 
-def onward(current_class: str, due_classes: Iterable[str]) -> str:
+def transition_target(current_class: str, due_classes: Iterable[str]) -> str:
     """Return the coldest due class that `current_class` may transition to, or "" if none."""
-    return max(set(due_classes).intersection(ONWARD.get(current_class, ())), key=_ONWARD.index, default="")
+    return max(
+        set(due_classes).intersection(TRANSITIONS.get(current_class, ())),
+        key=_COLDER_CLASSES.index,
+        default="",
+    )
 
 
-def policy_of(attributes: Mapping[str, str], classes: Policies) -> str:
+def policy_of(attributes: Mapping[str, str], classes: PolicyByClass) -> str:
     """Return an object's storage policy, or "" for its bucket's policy."""
     return classes.get(class_of(attributes), "")
 
 
 def policy_of_copy(
-    source: Mapping[str, str], copy: Mapping[str, str], classes: Policies
+    source: Mapping[str, str], copy: Mapping[str, str], classes: PolicyByClass
 ) -> str | None:
     """Return the storage policy for a copy.
 

@@ -22,15 +22,15 @@ _PUNCTUATION = frozenset("+-=._:/@")
 Tags = Sequence[tuple[str, str]]
 
 
-def checked(tags: Tags, count_max: int) -> Tags:
+def validate(tags: Tags, count_max: int) -> Tags:
     """Validate and return the tags, or raise InvalidTag."""
     if len(tags) > count_max:
         raise S3Error("InvalidTag", f"There cannot be more than {count_max} tags.")
     keys = set()
     for key, value in tags:
-        if not 1 <= len(key) <= KEY_CHARACTERS_MAX or not _allowed(key):
+        if not 1 <= len(key) <= KEY_CHARACTERS_MAX or not _has_valid_characters(key):
             raise S3Error("InvalidTag", "The TagKey you have provided is invalid")
-        if len(value) > VALUE_CHARACTERS_MAX or not _allowed(value):
+        if len(value) > VALUE_CHARACTERS_MAX or not _has_valid_characters(value):
             raise S3Error("InvalidTag", "The TagValue you have provided is invalid")
         if key.lower().startswith("aws:"):
             raise S3Error("InvalidTag", "System tags cannot be added/updated by requester")
@@ -40,13 +40,13 @@ def checked(tags: Tags, count_max: int) -> Tags:
     return tags
 
 
-def _allowed(text: str) -> bool:
+def _has_valid_characters(text: str) -> bool:
     return all(
         character.isalnum() or character == " " or character in _PUNCTUATION for character in text
     )
 
 
-def of_header(value: str) -> str:
+def parse_header(value: str) -> str:
     """Convert an `x-amz-tagging` header to its attribute value.
 
     Raises:
@@ -68,10 +68,10 @@ def of_header(value: str) -> str:
                 ) from None
     if any(key.lower().startswith("aws:") for key, _ in tags):
         raise S3Error("InvalidTag", "Your TagKey cannot be prefixed with aws:")
-    return encoded(checked(tags, OBJECT_TAGS_MAX))
+    return encode(validate(tags, OBJECT_TAGS_MAX))
 
 
-def of_document(node: Node, count_max: int) -> str:
+def parse_document(node: Node, count_max: int) -> str:
     """Convert a `<Tagging>` document to its attribute value.
 
     Raises:
@@ -83,7 +83,7 @@ def of_document(node: Node, count_max: int) -> str:
     pairs = pairs_of(tag_set)
     if len(pairs) > count_max == OBJECT_TAGS_MAX:
         raise S3Error("BadRequest", f"Object tags cannot be greater than {OBJECT_TAGS_MAX}")
-    return encoded(checked(pairs, count_max))
+    return encode(validate(pairs, count_max))
 
 
 def pairs_of(node: Node) -> Tags:
@@ -100,12 +100,12 @@ def pairs_of(node: Node) -> Tags:
     return tags
 
 
-def encoded(tags: Tags) -> str:
+def encode(tags: Tags) -> str:
     """Encode tags as an attribute value."""
     return "&".join(f"{quote(key, safe='')}={quote(value, safe='')}" for key, value in tags)
 
 
-def decoded(encoded_tags: str) -> Tags:
+def decode(encoded_tags: str) -> Tags:
     """Decode tags from an attribute value."""
     pairs = (part.partition("=") for part in encoded_tags.split("&") if part)
     return [(unquote_plus(key), unquote_plus(value)) for key, _, value in pairs]
@@ -120,6 +120,6 @@ def render(encoded_tags: str) -> bytes:
     """Render an attribute value as a `<Tagging>` document."""
     tags = "".join(
         f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>"
-        for key, value in decoded(encoded_tags)
+        for key, value in decode(encoded_tags)
     )
     return document("Tagging", f"<TagSet>{tags}</TagSet>")

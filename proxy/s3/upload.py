@@ -132,7 +132,7 @@ def part_of(row: ObjectRow) -> Part:
     return Part(number, row.name, summary.size, summary.etag, summary.modified_us, value)
 
 
-def current(rows: Sequence[ObjectRow]) -> dict[int, list[Part]]:
+def current_parts(rows: Sequence[ObjectRow]) -> dict[int, list[Part]]:
     """Return the highest-ranked records for each part number, newest last."""
     result: dict[int, list[Part]] = {}
     for part in map(part_of, rows):
@@ -146,15 +146,17 @@ def current(rows: Sequence[ObjectRow]) -> dict[int, list[Part]]:
     return result
 
 
-def current_or(chosen: Sequence[ObjectRow], rows: Sequence[ObjectRow]) -> dict[int, list[Part]]:
+def current_parts_with_chosen(
+    chosen: Sequence[ObjectRow], rows: Sequence[ObjectRow]
+) -> dict[int, list[Part]]:
     """Return the same as `current`, with a completion's chosen parts placed first."""
-    result = current(rows)
+    result = current_parts(rows)
     for part in map(part_of, chosen):
         result[part.number].insert(0, part)
     return result
 
 
-def part_type(algorithm: Algorithm | None, value: str) -> str:
+def part_content_type(algorithm: Algorithm | None, value: str) -> str:
     """Return the content type that stores a part's checksum."""
     return "" if algorithm is None else f"{algorithm.name}:{value}"
 
@@ -208,7 +210,7 @@ class Completion(NamedTuple):
     repeated: bool = False
 
 
-def completing(record: ObjectRecord, completion: Completion, instead_of: str = "") -> Draft:
+def completing_draft(record: ObjectRecord, completion: Completion, instead_of: str = "") -> Draft:
     """Return the draft that enters `completing`, or keeps the existing completion.
 
     `instead_of` is the ID of a cancelled request that may be replaced.
@@ -231,7 +233,7 @@ def completing(record: ObjectRecord, completion: Completion, instead_of: str = "
     return _draft(record, {})
 
 
-def aborting(record: ObjectRecord) -> Draft:
+def aborting_draft(record: ObjectRecord) -> Draft:
     """Return the draft that enters `aborting`.
 
     A completion in progress keeps its state and chosen parts.

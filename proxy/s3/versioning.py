@@ -9,7 +9,7 @@ from proxy.access.principal import canonical_id
 from proxy.archive_names import archive_of
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
-from proxy.s3.listing import Form, form_of, limit_of
+from proxy.s3.listing import NameEncoder, limit_of, name_encoder_of
 from proxy.s3.storage_class import STANDARD
 from proxy.s3.xml import document, element, escape
 from store import object_lock, version_order
@@ -46,11 +46,11 @@ def format_version_id(version_id: bytes) -> str:
     return version_id.hex() if version_id else "null"
 
 
-def headers_of(
+def version_headers(
     call: Call, record: ObjectRecord, name: str = "x-amz-version-id"
 ) -> list[tuple[str, str]]:
     """Return the version ID header, if versioning is or was enabled."""
-    if record.versions is None and ATTRIBUTE not in call.settings:
+    if record.versions is None and ATTRIBUTE not in call.bucket_attributes:
         return []
     return [(name, format_version_id(record.version_id))]
 
@@ -79,7 +79,7 @@ async def get_bucket_versioning(call: Call) -> Response:
 async def put_bucket_versioning(call: Call) -> Response:
     """Handle PutBucketVersioning."""
     record = await call.store.get_container(call.account, call.bucket)
-    node = await call.document("VersioningConfiguration")
+    node = await call.read_document("VersioningConfiguration")
     if node.only("Status", "MfaDelete").value("MfaDelete") == "Enabled":
         raise not_implemented("MfaDelete")
     state = _STATES.get(node.value("Status") or "")
@@ -107,7 +107,7 @@ async def put_bucket_versioning(call: Call) -> Response:
 async def list_object_versions(call: Call) -> Response:
     """Handle ListObjectVersions: list versions and delete markers, then prefixes."""
     query = call.query
-    encoder = form_of(query)
+    encoder = name_encoder_of(query)
     limit = limit_of(query, "max-keys")
     key_marker = query.get("key-marker", "")
     version_marker = query.get("version-id-marker", "")
@@ -146,7 +146,7 @@ async def list_object_versions(call: Call) -> Response:
             encoder.optional("Delimiter", query.get("delimiter")),
             element("IsTruncated", "true" if page.truncated else "false"),
             encoder.encoding_element,
-            *(_version(call, row, row.summary, encoder) for row in page.rows if row.summary),
+            *(_render_version(call, row, row.summary, encoder) for row in page.rows if row.summary),
             *(
                 f"<CommonPrefixes>{encoder.element('Prefix', row.name)}</CommonPrefixes>"
                 for row in page.rows
@@ -156,7 +156,9 @@ async def list_object_versions(call: Call) -> Response:
     )
 
 
-def _version(call: Call, row: VersionRow, summary: VersionSummary, encoder: Form) -> str:
+def _render_version(
+    call: Call, row: VersionRow, summary: VersionSummary, encoder: NameEncoder
+) -> str:
     name = call.identity.user if call.identity.account == call.account else ""
     fields = (
         encoder.element("Key", row.name)

@@ -77,7 +77,7 @@ class Website(msgspec.Struct, frozen=True, omit_defaults=True):
         return None
 
 
-def location(redirect: Redirect, base_url: str, key: str, query: str, prefix: str = "") -> str:
+def redirect_url(redirect: Redirect, base_url: str, key: str, query: str, prefix: str = "") -> str:
     """Return the URL to which a request is redirected.
 
     `base_url` is the request's SCHEME://HOST[:PORT], and `prefix` is the rule's prefix.
@@ -99,22 +99,25 @@ def host_suffixes(domains: Sequence[str], region: str) -> tuple[str, ...]:
     return tuple(form + domain for domain in domains for form in forms)
 
 
-def error_page(error: S3Error, ids: Sequence[tuple[str, str]], document_error: S3Error | None) -> bytes:
+def error_page(
+    error: S3Error, ids: Sequence[tuple[str, str]], document_error: S3Error | None
+) -> bytes:
     """Render an HTML error page.
 
-    `ids` identifies the request, and `document_error` is the error from fetching the custom error document.
+    `ids` identifies the request, and `document_error` is the error from fetching the custom error
+    document.
     """
     title = f"{error.status} {HTTPStatus(error.status).phrase}"
-    parts = [f"<h1>{title}</h1>", _facts(error, ids)]
+    parts = [f"<h1>{title}</h1>", _render_details(error, ids)]
     if document_error is not None:
         heading = "An Error Occurred While Attempting to Retrieve a Custom Error Document"
-        parts += [f"<h3>{heading}</h3>", _facts(document_error, ())]
+        parts += [f"<h3>{heading}</h3>", _render_details(document_error, ())]
     body = "\n".join(parts)
     page = f"<html>\n<head><title>{title}</title></head>\n<body>\n{body}\n<hr/>\n</body>\n</html>\n"
     return page.encode("utf-8", "replace")
 
 
-def _facts(error: S3Error, ids: Sequence[tuple[str, str]]) -> str:
+def _render_details(error: S3Error, ids: Sequence[tuple[str, str]]) -> str:
     pairs = (("Code", error.code), ("Message", error.message), *error.fields, *ids)
     rows = "\n".join(f"<li>{name}: {escape(value)}</li>" for name, value in pairs)
     return f"<ul>\n{rows}\n</ul>"
@@ -137,11 +140,11 @@ def encode_website(website: Website) -> str:
 def website_of(attributes: Mapping[str, str]) -> Website | None:
     """Return a bucket's website configuration, if any. Raise Corrupt if unreadable."""
     text = attributes.get(ATTRIBUTE)
-    return _decoded(text) if text else None
+    return _decode_website(text) if text else None
 
 
 @lru_cache(maxsize=256)
-def _decoded(text: str) -> Website:
+def _decode_website(text: str) -> Website:
     try:
         return msgspec.json.decode(text, type=Website)
     except msgspec.MsgspecError as error:
@@ -151,7 +154,7 @@ def _decoded(text: str) -> Website:
 # -- Wire format ----------------------------------------------------------------------------------
 
 
-def of_document(node: Node) -> Website:
+def parse_document(node: Node) -> Website:
     """Parse a `<WebsiteConfiguration>`, raising the same S3Error codes as Amazon."""
     _check_children(node, "IndexDocument", "ErrorDocument", "RedirectAllRequestsTo", "RoutingRules")
     redirect_all_node = node.one("RedirectAllRequestsTo")
@@ -164,12 +167,14 @@ def of_document(node: Node) -> Website:
         _check_children(redirect_all_node, "HostName", "Protocol")
         if not redirect_all_node.value("HostName"):
             raise S3Error("MalformedXML")
-        return Website(everything=_redirect(redirect_all_node))
+        return Website(everything=_parse_redirect(redirect_all_node))
     error = node.one("ErrorDocument")
-    return Website(_index(node), "" if error is None else _error_key(error), None, _rules(node))
+    return Website(
+        _parse_index(node), "" if error is None else _error_key(error), None, _parse_rules(node)
+    )
 
 
-def _index(node: Node) -> str:
+def _parse_index(node: Node) -> str:
     index_node = node.one("IndexDocument")
     if index_node is None:
         text = "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty"
@@ -194,7 +199,7 @@ def _error_key(node: Node) -> str:
     return key
 
 
-def _rules(node: Node) -> tuple[Rule, ...]:
+def _parse_rules(node: Node) -> tuple[Rule, ...]:
     rules_node = node.one("RoutingRules")
     if rules_node is None:
         return ()
@@ -207,10 +212,10 @@ def _rules(node: Node) -> tuple[Rule, ...]:
             f"in a website configuration is limited to {RULES_MAX}."
         )
         raise S3Error("InvalidRequest", text)
-    return tuple(_rule(child) for child in rules_node.children)
+    return tuple(_parse_rule(child) for child in rules_node.children)
 
 
-def _rule(node: Node) -> Rule:
+def _parse_rule(node: Node) -> Rule:
     _check_children(node, "Condition", "Redirect")
     redirect, condition = node.one("Redirect"), node.one("Condition")
     if redirect is None:
@@ -224,7 +229,7 @@ def _rule(node: Node) -> Rule:
         "ReplaceKeyPrefixWith",
     )
     if condition is None:
-        return Rule(_redirect(redirect))
+        return Rule(_parse_redirect(redirect))
     _check_children(condition, "KeyPrefixEquals", "HttpErrorCodeReturnedEquals")
     if not condition.children:
         text = (
@@ -236,10 +241,10 @@ def _rule(node: Node) -> Rule:
     if status is not None and not re.fullmatch(r"[45][0-9]{2}", status):
         text = f"The provided HTTP error code ({status}) is not valid. Valid codes are 4XX or 5XX."
         raise S3Error("InvalidRequest", text)
-    return Rule(_redirect(redirect), condition.value("KeyPrefixEquals"), int(status or 0))
+    return Rule(_parse_redirect(redirect), condition.value("KeyPrefixEquals"), int(status or 0))
 
 
-def _redirect(node: Node) -> Redirect:
+def _parse_redirect(node: Node) -> Redirect:
     host, protocol = node.value("HostName") or "", node.value("Protocol")
     if protocol not in {None, "http", "https"}:
         text = (
@@ -272,7 +277,7 @@ def _check_children(node: Node, *names: str) -> None:
 def render(website: Website) -> bytes:
     """Render a `<WebsiteConfiguration>` document."""
     if website.everything is not None:
-        redirect_xml = _rendered(website.everything)
+        redirect_xml = _render_redirect(website.everything)
         return document(
             "WebsiteConfiguration", f"<RedirectAllRequestsTo>{redirect_xml}</RedirectAllRequestsTo>"
         )
@@ -280,12 +285,12 @@ def render(website: Website) -> bytes:
     if website.error:
         parts.append(f"<ErrorDocument>{element('Key', website.error)}</ErrorDocument>")
     if website.rules:
-        rules = "".join(_rendered_rule(rule) for rule in website.rules)
+        rules = "".join(_render_rule(rule) for rule in website.rules)
         parts.append(f"<RoutingRules>{rules}</RoutingRules>")
     return document("WebsiteConfiguration", *parts)
 
 
-def _rendered_rule(rule: Rule) -> str:
+def _render_rule(rule: Rule) -> str:
     condition = ""
     if rule.status:
         condition += element("HttpErrorCodeReturnedEquals", rule.status)
@@ -293,10 +298,10 @@ def _rendered_rule(rule: Rule) -> str:
         condition += element("KeyPrefixEquals", rule.prefix)
     if condition:
         condition = f"<Condition>{condition}</Condition>"
-    return f"<RoutingRule>{condition}<Redirect>{_rendered(rule.redirect)}</Redirect></RoutingRule>"
+    return f"<RoutingRule>{condition}<Redirect>{_render_redirect(rule.redirect)}</Redirect></RoutingRule>"
 
 
-def _rendered(redirect: Redirect) -> str:
+def _render_redirect(redirect: Redirect) -> str:
     fields = {
         "HostName": redirect.host or None,
         "HttpRedirectCode": redirect.code or None,

@@ -14,31 +14,31 @@ from urllib.parse import quote
 
 from core.errors import NotFound, RingstackError
 from core.http.server import Request, Response
-from proxy.bucket_directory import BucketLocation, Directory
+from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.caller import ANONYMOUS_IDENTITY, Identity
 from proxy.s3 import metadata, website
 from proxy.s3 import object as object_
 from proxy.s3.authorization import require_addressed
 from proxy.s3.call import Call, xml_response
-from proxy.s3.cors_handlers import CrossOrigin
-from proxy.s3.errors import S3Error, of_failure
-from proxy.s3.route import Target, decoded
+from proxy.s3.cors_handlers import CorsHandler
+from proxy.s3.errors import S3Error, to_s3_error
+from proxy.s3.route import Target, percent_decode
 from proxy.s3.sigv4 import Verified, unsigned
-from proxy.s3.source import Primed
+from proxy.s3.source import PrimedStream
 from proxy.s3.website import Redirect, Website
 from proxy.traffic import BUCKET_CONTEXT_KEY
 
 log = logging.getLogger("ringstack.s3")
 
 HTML = ("Content-Type", "text/html; charset=utf-8")
-MARK = b".s3-website"  # Substring of every website Host header.
+HOST_MARKER = b".s3-website"  # Substring of every website Host header.
 READS = frozenset({"GET", "HEAD"})
 CONDITIONS = (
     b"range", b"if-range", b"if-match", b"if-none-match", b"if-modified-since",
     b"if-unmodified-since",
 )  # fmt: skip
 
-CallOf = Callable[[Request, Target, Identity, Verified], Call]
+CallFactory = Callable[[Request, Target, Identity, Verified], Call]
 
 
 class Site(NamedTuple):
@@ -54,15 +54,15 @@ class WebsiteEndpoint:
 
     def __init__(
         self,
-        directory: Directory,
-        new_call: CallOf,
+        directory: BucketDirectory,
+        new_call: CallFactory,
         *,
         region: str,
         domains: Sequence[str],
     ) -> None:
         self._directory = directory
-        self._cross_origin = CrossOrigin(directory, has_links=False)
-        self._call_of = new_call
+        self._cross_origin = CorsHandler(directory, verifies_presigned=False)
+        self._new_call = new_call
         self._suffixes = website.host_suffixes(domains, region)
 
     def bucket_of(self, host: str) -> str:
@@ -80,7 +80,7 @@ class WebsiteEndpoint:
                 return await self._cross_origin.preflight(request, target, "")
             response = await self._serve(request, bucket, ids)
         except RingstackError as error:
-            response = _error_response(request, of_failure(error), ids)
+            response = _error_response(request, to_s3_error(error), ids)
         except Exception:
             log.exception("%s %s of website %s failed", request.method, request.path, bucket)
             response = _error_response(request, S3Error("InternalError"), ids)
@@ -94,26 +94,26 @@ class WebsiteEndpoint:
         if request.method not in READS:
             error_fields = (("Method", request.method), ("ResourceType", "OBJECT"))
             raise S3Error("MethodNotAllowed", fields=error_fields)
-        site = await self._site(bucket)
+        site = await self._find_site(bucket)
         request.context[BUCKET_CONTEXT_KEY] = site.location.account, site.name
-        key = decoded(request.path[1:])
+        key = percent_decode(request.path[1:])
         redirect_all, rule = site.website.everything, site.website.rule_for(key)
         if redirect_all is not None:
-            return _redirected(request, redirect_all, key)
+            return _redirect_response(request, redirect_all, key)
         if rule is not None:
-            return _redirected(request, rule.redirect, key, rule.prefix or "")
+            return _redirect_response(request, rule.redirect, key, rule.prefix or "")
         try:
-            return await self._page(request, site, key)
+            return await self._serve_page(request, site, key)
         except RingstackError as failure:
-            error = of_failure(failure)
+            error = to_s3_error(failure)
         rule = site.website.rule_for(key, error.status)
         if rule is not None:
-            return _redirected(request, rule.redirect, key, rule.prefix or "")
+            return _redirect_response(request, rule.redirect, key, rule.prefix or "")
         if not site.website.error or error.status >= 500:
             raise error
         return await self._error_document(request, site, error, ids)
 
-    async def _site(self, bucket: str) -> Site:
+    async def _find_site(self, bucket: str) -> Site:
         """Look up a website, or raise NoSuchBucket or NoSuchWebsiteConfiguration."""
         location = await self._directory.find(bucket)
         if location is None:
@@ -123,7 +123,7 @@ class WebsiteEndpoint:
             raise S3Error("NoSuchWebsiteConfiguration", fields=(("BucketName", bucket),))
         return Site(location.name, location, configured)
 
-    async def _page(self, request: Request, site: Site, key: str) -> Response:
+    async def _serve_page(self, request: Request, site: Site, key: str) -> Response:
         """Serve the object or folder index at a path. Raise S3Error or a store error on failure."""
         index = site.website.index
         is_folder = not key or key.endswith("/")
@@ -132,7 +132,7 @@ class WebsiteEndpoint:
             header: request.headers[header] for header in CONDITIONS if header in request.headers
         }
         try:
-            return await self._object(request, site, name, conditions)
+            return await self._serve_object(request, site, name, conditions)
         except NotFound:
             if not is_folder and await self._exists(request, site, f"{key}/{index}"):
                 path = quote(key, safe=website.PATH_SAFE)
@@ -142,34 +142,34 @@ class WebsiteEndpoint:
                 return Response(302, [("Location", f"/{path}/")])
             raise S3Error("NoSuchKey", fields=(("Key", name),)) from None
 
-    async def _object(
+    async def _serve_object(
         self, request: Request, site: Site, key: str, headers: Mapping[bytes, bytes]
     ) -> Response:
         """Serve an object like an anonymous GetObject, or return its stored redirect.
 
         Raise AccessDenied or NotFound on failure.
         """
-        call = await self._allowed(request, site, key)
+        call = await self._authorized_call(request, site, key)
         call.headers = {**call.headers, **headers}
         read = object_.head_object if request.method == "HEAD" else object_.get_object
         response = await read(call)
         url = dict(response.headers).get(metadata.REDIRECT_HEADER)
         if url is None:
             return response
-        if isinstance(response.body, Primed):
+        if isinstance(response.body, PrimedStream):
             await response.body.aclose()
         return Response(website.MOVED, [("Location", url)])
 
-    async def _allowed(self, request: Request, site: Site, key: str) -> Call:
+    async def _authorized_call(self, request: Request, site: Site, key: str) -> Call:
         """Return the `Call` for an anonymous GetObject, or raise AccessDenied."""
-        call = self._call_of(request, Target(site.name, key), ANONYMOUS_IDENTITY, unsigned({}))
+        call = self._new_call(request, Target(site.name, key), ANONYMOUS_IDENTITY, unsigned({}))
         call.location = site.location
         await require_addressed(call, "s3:GetObject")
         return call
 
     async def _exists(self, request: Request, site: Site, key: str) -> bool:
         try:
-            call = await self._allowed(request, site, key)
+            call = await self._authorized_call(request, site, key)
             await call.snapshot().read()
         except RingstackError:
             return False
@@ -181,24 +181,26 @@ class WebsiteEndpoint:
         """Serve the website's custom error document with the error's status."""
         key = site.website.error
         try:
-            response = await self._object(request, site, key, {})
+            response = await self._serve_object(request, site, key, {})
         except RingstackError as failure:
-            document_error = of_failure(failure)
+            document_error = to_s3_error(failure)
             if document_error.code == "NoSuchKey":
                 document_error = S3Error("NoSuchKey", fields=(("Key", key),))
             return _error_response(request, error, ids, document_error)
         if response.status == 200:
             response.status = error.status
-            response.headers += _codes(error)
+            response.headers += _error_headers(error)
         return response
 
 
-def _redirected(request: Request, redirect: Redirect, key: str, prefix: str = "") -> Response:
-    url = website.location(redirect, request.site, key, request.query, prefix)
+def _redirect_response(
+    request: Request, redirect: Redirect, key: str, prefix: str = ""
+) -> Response:
+    url = website.redirect_url(redirect, request.site, key, request.query, prefix)
     return Response(redirect.code or website.MOVED, [("Location", url)])
 
 
-def _codes(error: S3Error) -> list[tuple[str, str]]:
+def _error_headers(error: S3Error) -> list[tuple[str, str]]:
     headers = [("x-amz-error-code", error.code)]
     if error.message.isprintable():
         headers.append(("x-amz-error-message", error.message))
@@ -206,9 +208,12 @@ def _codes(error: S3Error) -> list[tuple[str, str]]:
 
 
 def _error_response(
-    request: Request, error: S3Error, ids: Sequence[tuple[str, str]], document_error: S3Error | None = None
+    request: Request,
+    error: S3Error,
+    ids: Sequence[tuple[str, str]],
+    document_error: S3Error | None = None,
 ) -> Response:
-    headers = [HTML, *_codes(error)]
+    headers = [HTML, *_error_headers(error)]
     if error.code == "MethodNotAllowed":
         headers.append(("Allow", "GET, HEAD"))
     body = b"" if request.method == "HEAD" else website.error_page(error, ids, document_error)
@@ -230,7 +235,7 @@ async def get_bucket_website(call: Call) -> Response:
 async def put_bucket_website(call: Call) -> Response:
     """Handle PutBucketWebsite."""
     await call.store.get_container(call.account, call.bucket)
-    configured = website.of_document(await call.document("WebsiteConfiguration"))
+    configured = website.parse_document(await call.read_document("WebsiteConfiguration"))
     change = {website.ATTRIBUTE: website.encode_website(configured)}
     await call.store.update_container(call.account, call.bucket, change)
     return Response(200)

@@ -33,7 +33,7 @@ _ESCAPES = {code: f"&#x{code:x};" for code in range(32)} | {
 
 
 # A document must always parse, even if it quotes unparsable input.
-_HARMLESS = (
+_ECHO_ESCAPES = (
     _ESCAPES
     | dict.fromkeys([code for code in range(32) if code not in {9, 10, 13}], "\ufffd")
     | {0xFFFE: "\ufffd", 0xFFFF: "\ufffd"}
@@ -56,7 +56,7 @@ def element(name: str, text: str | float) -> str:
 
 def echo(name: str, text: str) -> str:
     """Return an element that echoes client input, with unparsable characters replaced."""
-    return f"<{name}>{text.translate(_HARMLESS)}</{name}>"
+    return f"<{name}>{text.translate(_ECHO_ESCAPES)}</{name}>"
 
 
 def optional(name: str, text: str) -> str:

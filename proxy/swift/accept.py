@@ -15,7 +15,7 @@ JSON = "application/json"
 XML = "application/xml"
 TEXT_XML = "text/xml"
 TYPES = (PLAIN, JSON, XML, TEXT_XML)
-OF_FORMAT = {"plain": PLAIN, "json": JSON, "xml": XML}
+TYPE_BY_FORMAT = {"plain": PLAIN, "json": JSON, "xml": XML}
 _TOKEN_EXTRA = frozenset("!#$%&'*+-.^_`|~")
 
 
@@ -50,7 +50,7 @@ def _ranges(header: str) -> list[tuple[float, bool, str, str]]:
     return ranges
 
 
-def best(header: str | None, types: tuple[str, ...] = TYPES) -> str | None:
+def best_match(header: str | None, types: tuple[str, ...] = TYPES) -> str | None:
     """Return the client's preferred type among `types`, or None if it accepts none.
 
     Raises:
@@ -79,10 +79,10 @@ def listing_type(
     requested_format = params.get("format")
     try:
         if requested_format:
-            media_type = OF_FORMAT.get(requested_format.lower(), PLAIN)
+            media_type = TYPE_BY_FORMAT.get(requested_format.lower(), PLAIN)
             chosen = media_type if media_type in types else None
         else:
-            chosen = best(header, types)
+            chosen = best_match(header, types)
     except ValueError:
         raise SwiftError(400, "Invalid Accept header", html=True) from None
     if chosen is None:
@@ -93,6 +93,6 @@ def listing_type(
 def report_type(header: str | None) -> str:
     """Return the content type of a bulk or manifest report, by default plain text."""
     try:
-        return best(header) or PLAIN
+        return best_match(header) or PLAIN
     except ValueError:
         return PLAIN

@@ -11,7 +11,7 @@ from proxy.quota import POLICY_SCAN_MAX
 from proxy.swift import accept, account_acl, listing, metadata, quota
 from proxy.swift.auth import denied
 from proxy.swift.call import Call
-from proxy.swift.container import nothing
+from proxy.swift.container import no_content
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.query import list_query
 from proxy.swift.timestamp import http_date, x_timestamp
@@ -29,11 +29,11 @@ async def get(call: Call) -> Response:
     if "format" not in call.params:
         headers.append(("Vary", "Accept"))
     if call.method == "HEAD":
-        return nothing(headers)
+        return no_content(headers)
     page = await call.store.list_containers(call.account, query)
     entries = listing.container_entries(page.rows, call.context.policy_name)
     body = listing.render("account", call.account, entries, content_type)
-    return Response(200, headers, body) if body else nothing(headers)
+    return Response(200, headers, body) if body else no_content(headers)
 
 
 def account_headers(call: Call, info: AccountInfo) -> list[tuple[str, str]]:
@@ -50,7 +50,7 @@ def account_headers(call: Call, info: AccountInfo) -> list[tuple[str, str]]:
     ]
     headers += metadata.meta_headers("account", record.attributes)
     headers += quota.account_headers(record.attributes)
-    if call.owner:
+    if call.is_owner:
         if account_acl.ATTRIBUTE in record.attributes:
             access = record.attributes[account_acl.ATTRIBUTE]
             headers.append(("X-Account-Access-Control", access))
@@ -75,16 +75,16 @@ async def post(call: Call) -> Response:
 
     It requires ownership, and setting quotas requires an administrator.
     """
-    if not call.owner:
+    if not call.is_owner:
         raise denied(call)
     change = metadata.merge_change("account", call.headers)
     if "meta:quota-bytes" in change:
-        quota.require_setter(call)
-        quota.number((change["meta:quota-bytes"] or "").encode())
+        quota.require_quota_admin(call)
+        quota.parse_quota((change["meta:quota-bytes"] or "").encode())
     change.update(quota.account_change(call))
     if account_acl.HEADER in call.headers:
         text = metadata.text_of(call.headers[account_acl.HEADER])
-        change[account_acl.ATTRIBUTE] = account_acl.clean(text) or None
+        change[account_acl.ATTRIBUTE] = account_acl.normalize(text) or None
     if change:
         metadata.check_merged(await call.store.account_attributes(call.account), change)
     await call.store.update_account(call.account, change)
@@ -104,7 +104,7 @@ async def put(call: Call) -> Response:
 
 def not_allowed(call: Call) -> SwiftError:
     """Return a 405 error for administrators, and an access error for all others."""
-    if not call.owner:
+    if not call.is_owner:
         return denied(call)
     if call.identity is None or not call.identity.admin:
         return SwiftError(403)

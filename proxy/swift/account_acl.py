@@ -27,10 +27,10 @@ class Grant(NamedTuple):
     read: bool
 
 
-NOTHING = Grant(admin=False, write=False, read=False)
+NO_ACCESS = Grant(admin=False, write=False, read=False)
 
 
-def clean(text: str) -> str:
+def normalize(text: str) -> str:
     """Return a header as canonical JSON, or "" if it grants nothing.
 
     Raise SwiftError 400 if it is invalid.
@@ -40,22 +40,22 @@ def clean(text: str) -> str:
     try:
         document = msgspec.json.decode(text)
     except (msgspec.DecodeError, RecursionError):
-        raise refused(f"Syntax error in input ({text!r})", text) from None
+        raise invalid_acl(f"Syntax error in input ({text!r})", text) from None
     if not isinstance(document, dict):
-        raise refused(f"Syntax error in input ({text!r})", text)
+        raise invalid_acl(f"Syntax error in input ({text!r})", text)
     for key, names in document.items():
         quoted = msgspec.json.encode(key).decode()
         if key not in LEVELS:
-            raise refused(f"Key {quoted} not recognized", text)
+            raise invalid_acl(f"Key {quoted} not recognized", text)
         if not isinstance(names, list):
-            raise refused(f"Value for key {quoted} must be a list", text)
+            raise invalid_acl(f"Value for key {quoted} must be a list", text)
         if not all(isinstance(name, str) for name in names):
-            raise refused(f"Elements of {quoted} list must be strings", text)
+            raise invalid_acl(f"Elements of {quoted} list must be strings", text)
     granted = {key: document[key] for key in sorted(document) if document[key]}
     return msgspec.json.encode(granted).decode() if granted else ""
 
 
-def refused(reason: str, text: str) -> SwiftError:
+def invalid_acl(reason: str, text: str) -> SwiftError:
     """Return a 400 error that quotes the invalid input."""
     return SwiftError(400, f"X-Account-Access-Control invalid: {reason}\n\nInput: {text}\n")
 

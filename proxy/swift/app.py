@@ -30,7 +30,7 @@ from proxy.swift import (
     tempurl_handler,
 )
 from proxy.swift import object as objects
-from proxy.swift.auth import LOGIN_PATHS, SwiftAuth, authorise
+from proxy.swift.auth import LOGIN_PATHS, SwiftAuth, authorize_request
 from proxy.swift.call import Call, SwiftContext
 from proxy.swift.errors import HTML, TEXT, SwiftError, response_of, status_page
 from proxy.swift.names import parse_path
@@ -45,21 +45,21 @@ Handler = Callable[[Call], Awaitable[Response]]
 # A page in one container must not find the response to another page's token in the browser cache.
 VARY = ("Vary", "X-Auth-Token")
 
-ACCOUNT: dict[str, Handler] = {
+ACCOUNT_HANDLERS: dict[str, Handler] = {
     "GET": account.get,
     "HEAD": account.get,
     "POST": account.post,
     "PUT": account.put,
     "DELETE": account.delete,
 }
-CONTAINER: dict[str, Handler] = {
+CONTAINER_HANDLERS: dict[str, Handler] = {
     "GET": container.get,
     "HEAD": container.get,
     "PUT": container.put,
     "POST": container.post,
     "DELETE": container.delete,
 }
-OBJECT: dict[str, Handler] = {
+OBJECT_HANDLERS: dict[str, Handler] = {
     "GET": objects.get,
     "HEAD": objects.get,
     "PUT": objects.put,
@@ -69,8 +69,8 @@ OBJECT: dict[str, Handler] = {
 }
 
 
-async def _plain(handler: Handler, call: Call) -> Response:
-    await authorise(call)
+async def _authorize_and_run(handler: Handler, call: Call) -> Response:
+    await authorize_request(call)
     return await handler(call)
 
 
@@ -84,7 +84,7 @@ def is_bulk(call: Call) -> bool:
 class SwiftApi:
     """Handler for /v1/..., /auth/..., /info and /healthcheck.
 
-    The health check reports the result of `is_useful`.
+    The health check reports the result of `is_healthy`.
     """
 
     def __init__(
@@ -93,16 +93,16 @@ class SwiftApi:
         env: Env,
         authenticator: Authenticator,
         *,
-        is_useful: Callable[[], bool] = lambda: True,
+        is_healthy: Callable[[], bool] = lambda: True,
     ) -> None:
         self._context = SwiftContext(store, env, authenticator)
         self._auth = SwiftAuth(self._context, authenticator)
-        self._is_useful = is_useful
+        self._is_healthy = is_healthy
         self._info = msgspec.json.encode(info.capabilities(store.policies))
 
     async def handle(self, request: Request) -> Response:
         """Handle a request. This raises only if the client has disconnected."""
-        transaction = request.context.get("id") or self._transaction()
+        transaction = request.context.get("id") or self._new_transaction_id()
         try:
             response = await self._route(request)
         except (Refused, Unavailable) as error:
@@ -115,7 +115,7 @@ class SwiftApi:
         headers.append(("X-Openstack-Request-Id", transaction))
         return response
 
-    def _transaction(self) -> str:
+    def _new_transaction_id(self) -> str:
         env = self._context.env
         return f"tx{env.random_bytes(11).hex()[:21]}-{env.wall_us() // 1_000_000:010x}"
 
@@ -126,9 +126,9 @@ class SwiftApi:
         if path in LOGIN_PATHS or path.rstrip("/") in LOGIN_PATHS:
             return await self._auth.login(request)
         if path == "/info":
-            return self._about(request)
+            return self._info_response(request)
         if path == "/healthcheck":
-            if self._is_useful():
+            if self._is_healthy():
                 return Response(200, [TEXT], b"OK")
             return Response(503, [TEXT, ("Retry-After", "1")], b"too few storage devices answer")
         if path in {"/v1", "/v1.0"}:
@@ -137,28 +137,34 @@ class SwiftApi:
 
     async def _storage(self, request: Request) -> Response:
         call = Call(self._context, request, parse_path(request.path), parse_query(request.query))
-        handlers = OBJECT if call.name else CONTAINER if call.container else ACCOUNT
+        handlers = (
+            OBJECT_HANDLERS
+            if call.name
+            else CONTAINER_HANDLERS
+            if call.container
+            else ACCOUNT_HANDLERS
+        )
         if request.method == "OPTIONS":
             return await cors.options(call, handlers)
         if b"origin" not in call.headers:
-            response = await self._perform(call, handlers)
+            response = await self._dispatch(call, handlers)
             if call.method == "GET":
                 response.headers.append(VARY)
             return response
         # Remember the path's container, because the handler may change `call.container`.
         container = call.container
         try:
-            response = await self._perform(call, handlers)
+            response = await self._dispatch(call, handlers)
         except (Refused, Unavailable) as error:
             response = response_of(error)
         response.headers.append(VARY)
-        await cors.decorate(call, container, response)
+        await cors.add_headers(call, container, response)
         return response
 
-    async def _perform(self, call: Call, handlers: dict[str, Handler]) -> Response:
+    async def _dispatch(self, call: Call, handlers: dict[str, Handler]) -> Response:
         """Authenticate and authorize the caller, then run the handler."""
         handler = handlers.get(call.method)
-        is_temporary = call.params and tempurl.is_temporary(call.params)
+        is_temporary = call.params and tempurl.is_temp_url(call.params)
         if not is_temporary and formpost.is_form(call):
             return await formpost.serve(call)
         call.request.context[BUCKET_CONTEXT_KEY] = call.account, call.container
@@ -171,13 +177,13 @@ class SwiftApi:
                 del call.request.context[BUCKET_CONTEXT_KEY]
             return await bulk.handle(call)
         if handler is None:
-            await authorise(call)
+            await authorize_request(call)
             raise SwiftError(405, headers=[("Allow", ", ".join([*handlers, "OPTIONS"]))])
         if static_web.is_web_request(call):
-            return await static_web.serve(call, partial(_plain, handler))
-        return await _plain(handler, call)
+            return await static_web.serve(call, partial(_authorize_and_run, handler))
+        return await _authorize_and_run(handler, call)
 
-    def _about(self, request: Request) -> Response:
+    def _info_response(self, request: Request) -> Response:
         if request.method == "OPTIONS":
             return Response(200, [HTML, ("Allow", "HEAD, GET, OPTIONS")])
         if request.method not in {"GET", "HEAD"}:

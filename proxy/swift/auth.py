@@ -23,16 +23,16 @@ from proxy.authorization import (
     AccessRequester,
     AuthorizationResult,
     Context,
+    acl_groups,
     authorize,
-    context_of,
-    groups_in,
+    common_context,
     is_restricted,
     with_reauthorization,
     write_context,
 )
 from proxy.bucket_directory import BucketLocation
 from proxy.caller import ANONYMOUS_IDENTITY, Identity
-from proxy.large_objects import Permit
+from proxy.large_objects import AuthorizeRead
 from proxy.snapshot import Snapshot
 from proxy.swift import account_acl, settings
 from proxy.swift.call import Call, SwiftContext
@@ -101,10 +101,10 @@ class SwiftAuth:
         try:
             call.identity = await self._authenticator.identify(raw.decode("latin-1"))
             if call.identity.covers is not None:
-                require_covered(call, call.where, call.method)
+                check_access_rules(call, call.where, call.method)
         except Refused:
             raise unauthorized(call.account) from None
-        call.owner = owns(call.identity, call.account)
+        call.is_owner = owns(call.identity, call.account)
 
 
 def bearer_of(headers: Mapping[bytes, bytes]) -> bytes | None:
@@ -120,7 +120,7 @@ def owns(identity: Identity, account: str) -> bool:
     )
 
 
-def reads(identity: Identity | None, account: str) -> bool:
+def can_read_account(identity: Identity | None, account: str) -> bool:
     """Return True if the caller may read the whole account, regardless of ACLs."""
     if identity is None:
         return False
@@ -136,12 +136,12 @@ def denied(call: Call) -> SwiftError:
 
 def require_owner(call: Call, method: str, container: str) -> None:
     """Require account ownership to create a container for an extracted archive."""
-    if not call.owner:
+    if not call.is_owner:
         raise denied(call)
-    require_covered(call, ObjectName(call.account, container, ""), method)
+    check_access_rules(call, ObjectName(call.account, container, ""), method)
 
 
-def require_covered(call: Call, where: ObjectName, method: str) -> None:
+def check_access_rules(call: Call, where: ObjectName, method: str) -> None:
     """Reject access outside the access rules of the caller's token.
 
     This also applies to objects that a request reaches indirectly. A rule's path may be plain or
@@ -158,75 +158,77 @@ def require_covered(call: Call, where: ObjectName, method: str) -> None:
         raise denied(call)
 
 
-async def authorise(call: Call) -> None:
+async def authorize_request(call: Call) -> None:
     """Authorize a request, or raise SwiftError 401 or 403."""
     if call.method == "COPY":
         return  # copy.py authorizes the source and destination separately.
     creates_container = call.method == "PUT" and not call.name
-    if call.owner and not creates_container and await _is_unbound(call):
+    if call.is_owner and not creates_container and await _is_unrestricted(call):
         return
     is_read = call.method in READS
-    if not call.owner and not (is_read and reads(call.identity, call.account)):
+    if not call.is_owner and not (is_read and can_read_account(call.identity, call.account)):
         granted = await account_grant(call, call.account)
-        call.owner = granted.admin
-        if not call.container and not (is_read and granted.read) and not call.owner:
+        call.is_owner = granted.admin
+        if not call.container and not (is_read and granted.read) and not call.is_owner:
             raise denied(call)
     if call.name:
         version_id = version_of(call.params)
         # The version id of a PUT names its source; the write replaces the current version.
         target = call.snapshot(None if call.method in WRITES else version_id)
-        await authorise_in(call, target, call.method)
+        await authorize_target(call, target, call.method)
         if not is_read and call.headers.get(b"if-match", b"*").strip() != b"*":
-            require_covered(call, target.where, "GET")  # A failed If-Match reveals the content.
+            check_access_rules(call, target.where, "GET")  # A failed If-Match reveals the content.
             await _require_until_commit(call, action_of(target, "GET"), target)
     elif call.container and is_read:
         lists_versions = LISTING in call.params
         await _require(call, "s3:ListBucketVersions" if lists_versions else LIST, call.snapshot())
     elif call.container:
-        await _authorise_change(call)
+        await _authorize_container_change(call)
 
 
-async def _is_unbound(call: Call) -> bool:
+async def _is_unrestricted(call: Call) -> bool:
     """Return True if no rule restricts the account's owner here (the fast path)."""
     if not call.container:
         return True
     try:
-        call.settings = await call.store.container_attributes(call.account, call.container)
+        call.container_attributes = await call.store.container_attributes(
+            call.account, call.container
+        )
     except Refused:
         # The container is missing or its name is invalid, which the handler reports.
         return True
-    return not is_restricted(call.settings)
+    return not is_restricted(call.container_attributes)
 
 
 async def account_grant(call: Call, account: str) -> account_acl.Grant:
     """Return the access that an account's ACL grants to the caller."""
     if call.identity is None or not account.startswith(ACCOUNT_PREFIX):
-        return account_acl.NOTHING
+        return account_acl.NO_ACCESS
     if account not in call.grants:
         stored = (await call.store.account_attributes(account)).get(account_acl.ATTRIBUTE)
         lists = account_acl.lists_of(stored) if stored else {}
         listed = {name for names in lists.values() for name in names}
-        groups = await groups_in(call.identity, call.context.accounts, account, listed)
+        groups = await acl_groups(call.identity, call.context.accounts, account, listed)
         call.grants[account] = account_acl.grant_of(lists, groups)
     return call.grants[account]
 
 
-async def authorise_in(call: Call, target: Snapshot, method: str) -> None:
+async def authorize_target(call: Call, target: Snapshot, method: str) -> None:
     """Authorize `method` on an object that any part of the request names.
 
     A target without an object name means the container's listing. A read must then use the same
-    snapshot, and a write must use `at_commit`.
+    snapshot, and a write must use `commit_check`.
 
     Raises:
         SwiftError: 401 or 403, also for a missing container that the caller may not learn about.
     """
-    require_covered(call, target.where, method)
+    check_access_rules(call, target.where, method)
     if call.scope is not None:
-        _authorise_in_scope(call, call.scope, target.where, write=method not in READS)
-    await authorise_signed(call, target, method)
+        _check_scope(call, call.scope, target.where, write=method not in READS)
+    await check_container_rules(call, target, method)
 
 
-async def authorise_signed(call: Call, target: Snapshot, method: str) -> None:
+async def check_container_rules(call: Call, target: Snapshot, method: str) -> None:
     """Check the container's rules for a request, or raise SwiftError.
 
     A request with a signature is checked as the signing account.
@@ -236,10 +238,10 @@ async def authorise_signed(call: Call, target: Snapshot, method: str) -> None:
         return
     await _require_until_commit(call, action_of(target, method), target)
     if method in WRITES and any(header in call.headers for header in EXPIRY_HEADERS):
-        await authorise_expiry(call, target)
+        await authorize_expiry(call, target)
 
 
-async def authorise_expiry(call: Call, target: Snapshot) -> None:
+async def authorize_expiry(call: Call, target: Snapshot) -> None:
     """Require s3:DeleteObject, because an expiry is a scheduled deletion.
 
     Raise SwiftError if it is denied.
@@ -257,7 +259,7 @@ def action_of(target: Snapshot, method: str) -> str:
     return "s3:DeleteObject" + suffix if method == "DELETE" else "s3:PutObject"
 
 
-def at_commit(call: Call, where: ObjectName, check: Check | None = None) -> Check | None:
+def commit_check(call: Call, where: ObjectName, check: Check | None = None) -> Check | None:
     """Return a write condition that re-checks permissions and then runs `check`."""
     results = call.authorizations.get(where)
     return with_reauthorization(results, check, lambda: denied(call)) if results else check
@@ -282,20 +284,20 @@ async def may_copy_tags(call: Call, source: Snapshot, encoded_tags: str) -> bool
 async def may_expire(call: Call) -> bool:
     """Return True if the caller may set an expiry on the addressed object."""
     try:
-        await authorise_expiry(call, call.snapshot())
+        await authorize_expiry(call, call.snapshot())
     except SwiftError:
         return False
     return True
 
 
-async def authorise_end(call: Call, container: str) -> None:
+async def authorize_container_delete(call: Call, container: str) -> None:
     """Authorize a container deletion in a bulk request, or raise SwiftError 401/403."""
     where = ObjectName(call.account, container, "")
-    require_covered(call, where, "DELETE")
+    check_access_rules(call, where, "DELETE")
     await _require(call, "s3:DeleteBucket", Snapshot(call.store, where))
 
 
-async def _authorise_change(call: Call) -> None:
+async def _authorize_container_change(call: Call) -> None:
     """Authorize a container PUT, POST or DELETE.
 
     The caller needs write access to the account, or a policy that allows every requested change.
@@ -305,22 +307,22 @@ async def _authorise_change(call: Call) -> None:
         await _require(call, "s3:DeleteBucket", container)
         return
     required_actions = settings.actions_of(call.headers)
-    if not await _may_in_account(call, call.account, write=True):
+    if not await _has_account_access(call, call.account, write=True):
         if not required_actions or settings.GRANT_ACCESS_ACTION in required_actions:
             raise denied(call)
-        call.shares = True
+        call.may_change_access = True
     for action in required_actions:
         await _require(call, action, container)
 
 
-async def _may_in_account(call: Call, account: str, *, write: bool) -> bool:
+async def _has_account_access(call: Call, account: str, *, write: bool) -> bool:
     """Return True if the caller has account-wide read or write access by default."""
     identity = call.identity
-    if call.scope is not None or (call.owner and account == call.account):
+    if call.scope is not None or (call.is_owner and account == call.account):
         return True
     if identity is not None and owns(identity, account):
         return True
-    if not write and reads(identity, account):
+    if not write and can_read_account(identity, account):
         return True
     granted = await account_grant(call, account)
     return granted.write if write else granted.read
@@ -345,8 +347,8 @@ async def _require(
         SwiftError: 401 or 403.
     """
     account, container = target.where.account, target.where.container
-    is_write = not actions.reads(action)
-    has_account_access = await _may_in_account(call, account, write=is_write)
+    is_write = not actions.is_read_only(action)
+    has_account_access = await _has_account_access(call, account, write=is_write)
     try:
         attributes = await call.store.container_attributes(account, container)
     # The container is missing or its name is invalid. Only callers with account access may learn
@@ -356,7 +358,7 @@ async def _require(
             return []
         raise denied(call) from None
     if container == call.container and account == call.account:
-        call.settings = attributes
+        call.container_attributes = attributes
     if has_account_access and not is_restricted(attributes):
         return []
     location = BucketLocation(account, attributes)
@@ -396,7 +398,7 @@ def _context(call: Call, action: str, target: Snapshot) -> Mapping[str, Sequence
     S3 headers are ignored here, and their Swift equivalents are used instead.
     """
     where, version_id = target.where, target.version_id
-    values = context_of(
+    values = common_context(
         call.now_us,
         call.request.peer,
         is_secure=call.request.site.startswith("https:"),
@@ -415,7 +417,7 @@ def _context(call: Call, action: str, target: Snapshot) -> Mapping[str, Sequence
         values |= write_context(_write_conditions(call, where, "PUT"), creates_object=True)
     elif action.startswith("s3:DeleteObject"):
         values |= write_context(_write_conditions(call, where, "DELETE"), creates_object=None)
-    source = _copied(call)
+    source = _copy_source(call)
     if source:
         values["s3:x-amz-copy-source"] = (source, "/" + source)  # Policies use either form.
     if call.scope is not None:
@@ -443,7 +445,7 @@ def _listing_conditions(params: Mapping[str, str]) -> dict[str, tuple[str, ...]]
     return values
 
 
-def _copied(call: Call) -> str:
+def _copy_source(call: Call) -> str:
     """Return a copy's source as `container/name`, or "" for other requests."""
     if call.method == "COPY":
         return f"{call.container}/{call.name}"
@@ -451,19 +453,17 @@ def _copied(call: Call) -> str:
     return "/".join(split_pair(header, "X-Copy-From")) if header and call.method == "PUT" else ""
 
 
-def _authorise_in_scope(
-    call: Call, scope: tuple[str, str], where: ObjectName, *, write: bool
-) -> None:
+def _check_scope(call: Call, scope: tuple[str, str], where: ObjectName, *, write: bool) -> None:
     """Limit a temporary URL's access beyond its own object to reads in its scope."""
     reading = call.method in READS and not write
     if not reading or where.account != scope[0] or scope[1] not in {"", where.container}:
         raise denied(call)
 
 
-def reader(call: Call) -> Permit:
+def read_authorizer(call: Call) -> AuthorizeRead:
     """Return a callback that authorizes reads of an object's segments and targets."""
 
     async def permit(target: Snapshot) -> None:
-        await authorise_in(call, target, "GET")
+        await authorize_target(call, target, "GET")
 
     return permit

@@ -17,13 +17,13 @@ from proxy.large_objects import SLO
 from proxy.snapshot import Snapshot
 from proxy.swift import extract_archive, slo, version
 from proxy.swift.accept import PLAIN
-from proxy.swift.auth import at_commit, authorise_end, authorise_in, denied
+from proxy.swift.auth import authorize_container_delete, authorize_target, commit_check, denied
 from proxy.swift.bulk_result import BulkResult
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError, status_line
 from proxy.swift.info import BULK_DELETES_MAX, BULK_FAILURES_MAX
 from proxy.swift.names import BAD_NAME, is_name, quoted
-from proxy.swift.report import Report, reported
+from proxy.swift.report import Report, report_response
 from proxy.swift.versioning import PARAMETER
 from store.record import ObjectName
 
@@ -43,7 +43,7 @@ async def handle(call: Call) -> Response:
 
 async def delete_many(call: Call) -> Response:
     """Handle `?bulk-delete`, with one percent-encoded `/container[/object]` per line."""
-    return await reported(call.header(b"accept"), 200, "delete", _delete_many(call))
+    return await report_response(call.header(b"accept"), 200, "delete", _delete_many(call))
 
 
 async def _delete_many(call: Call) -> Report:
@@ -54,7 +54,7 @@ async def _delete_many(call: Call) -> Report:
     result = BulkResult(BULK_FAILURES_MAX)
     await delete_names(call, [n for n in names if "/" in n.strip("/")], result)
     await delete_names(call, [n for n in names if "/" not in n.strip("/")], result)
-    return result.deletes()
+    return result.delete_report()
 
 
 async def read_names(call: Call) -> list[str]:
@@ -89,7 +89,7 @@ async def read_names(call: Call) -> list[str]:
 async def delete_names(call: Call, names: Sequence[str], result: BulkResult) -> None:
     """Delete objects or containers in concurrent batches."""
     for start in range(0, len(names), CONCURRENCY):
-        if result.full:
+        if result.is_at_failure_limit:
             return
         group = names[start : start + CONCURRENCY]
         await asyncio.gather(*(_delete_path(call, name, result) for name in group))
@@ -102,12 +102,12 @@ async def _delete_path(call: Call, path: str, result: BulkResult) -> None:
             raise SwiftError(412, BAD_NAME)
         if name:
             where = ObjectName(call.account, container, name)
-            await authorise_in(call, Snapshot(call.store, where), "DELETE")
+            await authorize_target(call, Snapshot(call.store, where), "DELETE")
             settings = await call.store.container_attributes(call.account, container)
-            check = version.existing(settings, at_commit(call, where))
+            check = version.require_existing(settings, commit_check(call, where))
             await call.store.delete_object(where, check=check)
         else:
-            await authorise_end(call, container)
+            await authorize_container_delete(call, container)
             await call.store.delete_container(call.account, container)
         result.deleted += 1
     except NotFound:
@@ -123,7 +123,7 @@ async def delete_large(call: Call) -> Response:
     """
     if PARAMETER in call.params:
         raise SwiftError(501, "An older version cannot be deleted together with its segments.")
-    return await reported(call.header(b"accept"), 200, "delete", _delete_large(call))
+    return await report_response(call.header(b"accept"), 200, "delete", _delete_large(call))
 
 
 async def _delete_large(call: Call) -> Report:
@@ -133,17 +133,17 @@ async def _delete_large(call: Call) -> Report:
         manifest_object = await call.snapshot().read()
     except NotFound:
         result.missing += 1
-        return result.deletes()
+        return result.delete_report()
     if SLO not in manifest_object.record.attributes and not manifest_object.record.parts:
-        fields, _ = result.deletes()
+        fields, _ = result.delete_report()
         fields["Response Status"] = status_line(400)
         fields["Response Body"] = ""
         return fields, [(quoted(manifest_path), "Not an SLO manifest")]
     if (
         SLO in manifest_object.record.attributes
     ):  # The report names segments, which reveals the manifest.
-        await authorise_in(call, call.snapshot(), "GET")
+        await authorize_target(call, call.snapshot(), "GET")
     names = await slo.all_segments(call, manifest_object)
     await delete_names(call, names[:-1], result)
     await delete_names(call, names[-1:], result)
-    return result.deletes()
+    return result.delete_report()

@@ -17,22 +17,22 @@ class BulkResult:
         self.deleted = 0
         self.missing = 0
         self.errors: list[tuple[str, str]] = []
-        self.worst = 400
+        self.error_status = 400
         self._failures_max = failures_max
 
     def fail(self, name: str, error: RingstackError) -> None:
         """Record a failure for a name."""
         status = status_of(error)
         if status >= 500:
-            self.worst = 502
+            self.error_status = 502
         self.errors.append((quoted(name), status_line(status)))
 
     @property
-    def full(self) -> bool:
+    def is_at_failure_limit(self) -> bool:
         """Whether the failure limit has been reached."""
         return len(self.errors) >= self._failures_max
 
-    def deletes(self) -> Report:
+    def delete_report(self) -> Report:
         """Return the report for a bulk deletion."""
         fields: dict[str, Any] = {
             "Number Deleted": self.deleted,
@@ -40,11 +40,11 @@ class BulkResult:
             "Response Body": "",
             "Response Status": status_line(200),
         }
-        if self.full:
+        if self.is_at_failure_limit:
             fields["Response Status"] = status_line(400)
             fields["Response Body"] = "Max delete failures exceeded"
         elif self.errors:
-            fields["Response Status"] = status_line(self.worst)
+            fields["Response Status"] = status_line(self.error_status)
         elif not (self.deleted or self.missing):
             fields["Response Status"] = status_line(400)
             fields["Response Body"] = "Invalid bulk delete."

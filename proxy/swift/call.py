@@ -55,20 +55,20 @@ class Call:
         "account",
         "authorizations",
         "container",
+        "container_attributes",
         "context",
         "env",
         "grants",
         "headers",
         "identity",
+        "is_owner",
+        "may_change_access",
         "method",
         "name",
         "now_us",
-        "owner",
         "params",
         "request",
         "scope",
-        "settings",
-        "shares",
         "signed_prefix",
         "store",
     )
@@ -85,15 +85,15 @@ class Call:
         self.account, self.container, self.name = target
         self.params = params
         self.identity: Identity | None = None
-        self.owner = False
+        self.is_owner = False
         # The scope of a temporary URL: an account and one container, or "" for all containers.
         self.scope: tuple[str, str] | None = None
         self.signed_prefix: SignedPrefix | None = None
         # A container policy lets this caller from another account change the container's access
         # settings.
-        self.shares = False
+        self.may_change_access = False
         # Attributes of the path's container, at most one second old. Authorization sets them.
-        self.settings: Mapping[str, str] = EMPTY
+        self.container_attributes: Mapping[str, str] = EMPTY
         self.grants: dict[str, Grant] = {}  # Cached account ACL grants for the caller.
         # Permissions to check again when a change of the object commits.
         self.authorizations: dict[ObjectName, list[AuthorizationResult]] = {}

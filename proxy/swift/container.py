@@ -13,7 +13,7 @@ from core.errors import Conflict, NotFound, Refused
 from core.http.server import Response
 from proxy.access import container_acl as acl
 from proxy.access.container_acl import READ, WRITE
-from proxy.access.public_access_block import block_of
+from proxy.access.public_access_block import public_access_block_of
 from proxy.swift import accept, link_listing, listing, metadata, quota, versioning
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
@@ -24,8 +24,8 @@ from proxy.swift.timestamp import http_date, x_timestamp
 from store.record import ContainerInfo, ListQuery, ObjectPage
 
 # Headers that grant others access to a container (Swift's `swift_owner_headers`).
-OWNERS = re.compile(rb"x-(remove-)?container-(read|write|meta-temp-url-key(-2)?)$")
-REFUSED_HEADERS = {
+OWNER_HEADERS = re.compile(rb"x-(remove-)?container-(read|write|meta-temp-url-key(-2)?)$")
+UNSUPPORTED_HEADERS = {
     b"x-container-sync-to": "Container synchronisation is not implemented.",
     b"x-container-sync-key": "Container synchronisation is not implemented.",
 }
@@ -43,14 +43,14 @@ async def get(call: Call) -> Response:
     if "format" not in call.params:
         headers.append(("Vary", "Accept"))
     if call.method == "HEAD":
-        return nothing(headers)
+        return no_content(headers)
     if lists_versions:
-        return Response(200, headers, await _versions(call, query))
-    body = await _body(call, query, content_type)
-    return Response(200, headers, body) if body else nothing(headers)
+        return Response(200, headers, await _render_versions(call, query))
+    body = await _render_listing(call, query, content_type)
+    return Response(200, headers, body) if body else no_content(headers)
 
 
-async def _body(call: Call, query: ListQuery, content_type: str) -> bytes:
+async def _render_listing(call: Call, query: ListQuery, content_type: str) -> bytes:
     """Render the listing in one format, cached while the page is unchanged."""
     page = await _page(call, query)
     memo = {} if page.memo is None else page.memo
@@ -58,14 +58,14 @@ async def _body(call: Call, query: ListQuery, content_type: str) -> bytes:
     if cached is not None:
         return cached
     entries = listing.object_entries(page.rows)
-    if content_type == accept.JSON and await link_listing.describe(call, entries):
+    if content_type == accept.JSON and await link_listing.fill_links(call, entries):
         memo = {}  # Do not cache, because link targets can change independently of the page.
     body = listing.render("container", call.container, entries, content_type)
     memo["swift", content_type] = body
     return body
 
 
-async def _versions(call: Call, query: ListQuery) -> bytes:
+async def _render_versions(call: Call, query: ListQuery) -> bytes:
     """List all versions by name, newest first.
 
     `version_marker` continues within the versions of `marker`.
@@ -84,7 +84,7 @@ async def _versions(call: Call, query: ListQuery) -> bytes:
     return versioning.render(page.rows)
 
 
-def nothing(headers: list[tuple[str, str]]) -> Response:
+def no_content(headers: list[tuple[str, str]]) -> Response:
     """Return a 204 for a HEAD or an empty text listing.
 
     Like Swift, it includes the Content-Length that RFC 9110 omits.
@@ -116,7 +116,7 @@ def container_headers(call: Call, info: ContainerInfo) -> list[tuple[str, str]]:
     ]
     headers += metadata.meta_headers("container", record.attributes)
     headers += versioning.container_headers(record.attributes)
-    if not call.owner:
+    if not call.is_owner:
         secret = "x-container-meta-temp-url-key"  # noqa: S105 - a header's name
         return [(n, v) for n, v in headers if not n.lower().startswith(secret)]
     for name, key in (("X-Container-Read", READ), ("X-Container-Write", WRITE)):
@@ -125,15 +125,15 @@ def container_headers(call: Call, info: ContainerInfo) -> list[tuple[str, str]]:
     return headers
 
 
-def headers_of(call: Call) -> Mapping[bytes, bytes]:
+def permitted_headers(call: Call) -> Mapping[bytes, bytes]:
     """Return the request headers, without owner-only ones unless they are permitted.
 
     Write access to an account does not allow granting access to others. As in Swift, the rest of
     the request is still applied.
     """
-    if call.owner or call.shares:
+    if call.is_owner or call.may_change_access:
         return call.headers
-    return {name: value for name, value in call.headers.items() if not OWNERS.match(name)}
+    return {name: value for name, value in call.headers.items() if not OWNER_HEADERS.match(name)}
 
 
 def change_of(headers: Mapping[bytes, bytes]) -> dict[str, str | None]:
@@ -141,17 +141,17 @@ def change_of(headers: Mapping[bytes, bytes]) -> dict[str, str | None]:
 
     Raise SwiftError 400 or 501 for invalid or unsupported headers.
     """
-    for name, message in REFUSED_HEADERS.items():
+    for name, message in UNSUPPORTED_HEADERS.items():
         if headers.get(name):
             raise SwiftError(501, message)
     change = metadata.merge_change("container", headers)
-    quota.number(headers.get(b"x-container-meta-quota-bytes", b""))
-    quota.number(headers.get(b"x-container-meta-quota-count", b""), "Invalid count quota.")
+    quota.parse_quota(headers.get(b"x-container-meta-quota-bytes", b""))
+    quota.parse_quota(headers.get(b"x-container-meta-quota-count", b""), "Invalid count quota.")
     for name, key in ((b"x-container-read", READ), (b"x-container-write", WRITE)):
         removal = name.replace(b"x-", b"x-remove-", 1)
         if name in headers:
             try:
-                cleaned = acl.clean(metadata.text_of(headers[name]), write=key == WRITE)
+                cleaned = acl.normalize(metadata.text_of(headers[name]), write=key == WRITE)
             except ValueError as error:
                 raise SwiftError(400, str(error), html=True) from None
             change[key] = cleaned or None
@@ -163,12 +163,12 @@ def change_of(headers: Mapping[bytes, bytes]) -> dict[str, str | None]:
 async def put(call: Call) -> Response:
     """Handle PUT: create (201) or update (202). `If-None-Match: *` allows only creation."""
     check_container(call.container)
-    change = change_of(headers_of(call))
+    change = change_of(permitted_headers(call))
     if change:
         try:
             await _check_merged(call, change)
         except NotFound:
-            versioning.check(change, {})
+            versioning.validate_change(change, {})
     policy = call.header(b"x-storage-policy")
     try:
         new = await call.store.create_container(
@@ -198,7 +198,7 @@ async def put(call: Call) -> Response:
 
 async def post(call: Call) -> Response:
     """Handle POST by merging metadata."""
-    change = change_of(headers_of(call))
+    change = change_of(permitted_headers(call))
     await _check_merged(call, change)
     await call.store.update_container(call.account, call.container, change)
     call.context.quotas.invalidate(call.account, call.container)
@@ -212,8 +212,8 @@ async def _check_merged(call: Call, change: dict[str, str | None]) -> None:
     """
     attributes = (await call.store.get_container(call.account, call.container)).attributes
     metadata.check_merged(attributes, change)
-    versioning.check(change, attributes)
-    if block_of(attributes).block_acls and any(
+    versioning.validate_change(change, attributes)
+    if public_access_block_of(attributes).block_acls and any(
         acl.is_public(change.get(key) or "") for key in (READ, WRITE)
     ):
         raise SwiftError(403, "The container's public access block does not allow public ACLs.")

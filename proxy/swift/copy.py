@@ -15,15 +15,22 @@ from core.http.server import Response
 from proxy.large_objects import DLO, LINK, LINK_ACCOUNT, SLO, LargeObject, open_large
 from proxy.snapshot import Snapshot
 from proxy.swift import condition, draft, large_object_get, manifest, metadata, ranges, slo, symlink
-from proxy.swift.auth import at_commit, authorise_in, may_copy_tags, may_expire, owns, reader
+from proxy.swift.auth import (
+    authorize_target,
+    commit_check,
+    may_copy_tags,
+    may_expire,
+    owns,
+    read_authorizer,
+)
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.names import check_account_header, check_object, quoted, split_pair
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
-from proxy.swift.version import find
-from proxy.swift.versioning import headers_of, version_of
-from store.decision import unchanged
+from proxy.swift.version import read_version
+from proxy.swift.versioning import version_headers, version_of
+from store.decision import source_unchanged_check
 from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 TRIES_MAX = 5
@@ -39,10 +46,10 @@ async def copy(call: Call) -> Response:
     account = check_account_header(account_header) if account_header is not None else call.account
     container, name = split_pair(destination, "Destination")
     source = call.where
-    source_object = await _source(call, source)
-    await authorise_in(call, Snapshot(call.store, ObjectName(account, container, name)), "PUT")
+    source_object = await _read_source(call, source)
+    await authorize_target(call, Snapshot(call.store, ObjectName(account, container, name)), "PUT")
     call.account, call.container, call.name = account, container, name
-    call.owner = call.identity is not None and owns(call.identity, account)
+    call.is_owner = call.identity is not None and owns(call.identity, account)
     return await _copy(call, source, source_object)
 
 
@@ -56,17 +63,17 @@ async def put_copy(call: Call) -> Response:
     container, name = split_pair(call.header(b"x-copy-from") or "", "X-Copy-From")
     condition.check_put_if_none_match(call.headers)
     source = ObjectName(account, container, name)
-    return await _copy(call, source, await _source(call, source))
+    return await _copy(call, source, await _read_source(call, source))
 
 
-async def _source(call: Call, where: ObjectName) -> StoredObject:
+async def _read_source(call: Call, where: ObjectName) -> StoredObject:
     """Authorize and read the source, or the version that `version-id` names.
 
     The source is checked before the destination.
     """
     snapshot = Snapshot(call.store, where, version_of(call.params))
-    await authorise_in(call, snapshot, "GET")
-    return await find(call, snapshot)
+    await authorize_target(call, snapshot, "GET")
+    return await read_version(call, snapshot)
 
 
 async def _copy(call: Call, where: ObjectName, source_object: StoredObject) -> Response:
@@ -77,7 +84,7 @@ async def _copy(call: Call, where: ObjectName, source_object: StoredObject) -> R
         except PreconditionFailed as error:
             if error.code != "SourceChanged":
                 raise
-            source_object = await _source(call, where)
+            source_object = await _read_source(call, where)
     raise SwiftError(409, "The source object changed repeatedly during the copy.")
 
 
@@ -86,7 +93,7 @@ async def _copy_once(call: Call, where: ObjectName, source_object: StoredObject)
     if LINK in source_object.record.attributes and call.params.get("symlink") != "get":
         source_object = await symlink.resolve(call, source_object)
     manifest_only = call.params.get("multipart-manifest") == "get"
-    copy_draft = _plan(call, source_object, keep_dlo=manifest_only)
+    copy_draft = _copy_draft(call, source_object, keep_dlo=manifest_only)
     if TAGS in copy_draft.attributes:
         version_id = version_of(call.params) if source_object.where == where else None
         source = Snapshot(call.store, source_object.where, version_id, source_object)
@@ -100,16 +107,16 @@ async def _copy_once(call: Call, where: ObjectName, source_object: StoredObject)
     else:
         response = await _copy_body(call, source_object, copy_draft, manifest_only=manifest_only)
     if response.status < 300:
-        response.headers += _copied(where, source_object, copy_draft)
+        response.headers += _copied_from_headers(where, source_object, copy_draft)
     return response
 
 
-def _plan(call: Call, source_object: StoredObject, *, keep_dlo: bool) -> Draft:
+def _copy_draft(call: Call, source_object: StoredObject, *, keep_dlo: bool) -> Draft:
     """Return the draft of the copy, without its etag and size."""
     record = source_object.record
     requested = metadata.object_attributes(call.headers)
     if b"x-object-manifest" in call.headers:
-        requested[DLO] = draft.manifest_mark(call.headers[b"x-object-manifest"])
+        requested[DLO] = draft.validate_manifest_header(call.headers[b"x-object-manifest"])
     attributes: dict[str, str] = {}
     expires_s = draft.expiry_of(call.headers, call.now_us)
     if not call.flag(b"x-fresh-metadata"):
@@ -136,7 +143,9 @@ def _plan(call: Call, source_object: StoredObject, *, keep_dlo: bool) -> Draft:
     return Draft(content_type, attributes, expires_s)
 
 
-def _copied(where: ObjectName, source_object: StoredObject, copy_draft: Draft) -> list[tuple[str, str]]:
+def _copied_from_headers(
+    where: ObjectName, source_object: StoredObject, copy_draft: Draft
+) -> list[tuple[str, str]]:
     headers = [
         ("X-Copied-From-Account", quoted(where.account)),
         ("X-Copied-From", quoted(f"{where.container}/{where.name}")),
@@ -148,7 +157,7 @@ def _copied(where: ObjectName, source_object: StoredObject, copy_draft: Draft) -
 async def _copy_manifest(call: Call, source_object: StoredObject, copy_draft: Draft) -> Response:
     """Store the same manifest again, revalidating all its segments."""
     segments = await LargeObject(call.store, source_object, permit=None, depth=0).segments()
-    requested_segments = manifest.parse(manifest.raw(segments), (call.container, call.name))
+    requested_segments = manifest.parse(manifest.encode_raw(segments), (call.container, call.name))
     return await slo.store(call, requested_segments, copy_draft, "")
 
 
@@ -158,7 +167,7 @@ async def _copy_body(
     record = source_object.record
     large = None
     if not manifest_only and LINK not in record.attributes:
-        large = await open_large(call.store, source_object, permit=reader(call))
+        large = await open_large(call.store, source_object, permit=read_authorizer(call))
     size = record.body_size if large is None else large.size
     etags = (large.digest,) if large is not None else (record.etag,)
     if call.method == "COPY":
@@ -169,9 +178,11 @@ async def _copy_body(
     length = size if span is None else span[1]
     await check_quota(call, call.account, call.container, length)
     check = condition.write_check(call.headers) if call.method == "PUT" else None
-    check = at_commit(call, call.where, check)
+    check = commit_check(call, call.where, check)
     if large is None and span is None:
-        checksums = {key: value for key, value in record.attributes.items() if key.startswith(CHECKSUM)}
+        checksums = {
+            key: value for key, value in record.attributes.items() if key.startswith(CHECKSUM)
+        }
         shared_draft = copy_draft._replace(parts=record.parts, size=record.size, etag=record.etag)
         shared_draft.attributes.update(checksums)
         stored = await call.store.copy_object(source_object, call.where, shared_draft, check=check)
@@ -179,7 +190,7 @@ async def _copy_body(
         if length > limits.PUT_BYTES_MAX:
             raise SwiftError(413)
         if source_object.where == call.where and record.versions is None:
-            check = unchanged(record, check)
+            check = source_unchanged_check(record, check)
         start = 0 if span is None else span[0]
         body = _read(call, source_object, large, start, length)
         if large is not None:
@@ -193,7 +204,7 @@ async def _copy_body(
     modified = http_date(stored.record.modified_us)
     etag = condition.record_etags(stored.record)[0]
     headers = [HTML, ("Etag", etag), ("Last-Modified", modified)]
-    return Response(201, headers + headers_of(stored.record))
+    return Response(201, headers + version_headers(stored.record))
 
 
 def _read(

@@ -72,7 +72,7 @@ async def options(call: Call, methods: Iterable[str]) -> Response:
     return Response(200, headers)
 
 
-async def decorate(call: Call, container: str, response: Response) -> None:
+async def add_headers(call: Call, container: str, response: Response) -> None:
     """Add the CORS headers to a response for an allowed origin."""
     origin = call.header(b"origin")
     if origin is None or not container:

@@ -65,7 +65,7 @@ def expiry_of(headers: Mapping[bytes, bytes], now_us: int) -> int:
     return min(at, EXPIRES_S_MAX)
 
 
-def manifest_mark(value: bytes) -> str:
+def validate_manifest_header(value: bytes) -> str:
     """Return X-Object-Manifest unchanged, or raise 400 unless it is `container/prefix`."""
     text = text_of(value)
     container, slash, prefix = names.decode(text).removeprefix("/").partition("/")
@@ -78,7 +78,7 @@ def draft_of(headers: Mapping[bytes, bytes], name: str, now_us: int) -> Draft:
     """Return the draft of a plain object from its PUT headers."""
     attributes = object_attributes(headers)
     if b"x-object-manifest" in headers:
-        attributes[DLO] = manifest_mark(headers[b"x-object-manifest"])
+        attributes[DLO] = validate_manifest_header(headers[b"x-object-manifest"])
     expires_s = 0
     if b"x-delete-at" in headers or b"x-delete-after" in headers:
         expires_s = expiry_of(headers, now_us)

@@ -16,14 +16,14 @@ from core.errors import NotFound, Refused, RingstackError
 from core.http.server import BodyTruncated, Response
 from proxy.snapshot import Snapshot
 from proxy.swift import draft, metadata, tar_reader
-from proxy.swift.auth import at_commit, authorise_in, require_owner
+from proxy.swift.auth import authorize_target, commit_check, require_owner
 from proxy.swift.bulk_result import BulkResult
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError, status_line
 from proxy.swift.info import ARCHIVE_CONTAINERS_MAX, ARCHIVE_FAILURES_MAX
 from proxy.swift.names import BAD_NAME, check_container, check_object, is_name
 from proxy.swift.quota import check_quota
-from proxy.swift.report import Report, reported
+from proxy.swift.report import Report, report_response
 from store.record import BodyDigest, Draft, ObjectName
 
 
@@ -32,7 +32,9 @@ async def extract(call: Call) -> Response:
     archive_format = call.params["extract-archive"].strip(".").lower()
     if archive_format not in tar_reader.INFLATERS:
         raise SwiftError(400, "Unsupported archive format", html=True)
-    return await reported(call.header(b"accept"), 200, "extract", _extract(call, archive_format))
+    return await report_response(
+        call.header(b"accept"), 200, "extract", _extract(call, archive_format)
+    )
 
 
 async def _extract(call: Call, archive_format: str) -> Report:
@@ -56,11 +58,13 @@ class Unpacker:
 
     def __init__(self, call: Call, archive_format: str) -> None:
         self._call = call
-        self._tar = tar_reader.Archive(tar_reader.inflated(call.request.body.__aiter__(), archive_format))
+        self._tar = tar_reader.TarReader(
+            tar_reader.decompress(call.request.body.__aiter__(), archive_format)
+        )
         self._base = "/".join(part for part in (call.container, call.name.rstrip("/")) if part)
         attributes = metadata.object_attributes(call.headers)
-        self._plan = Draft("", attributes, draft.expiry_of(call.headers, call.now_us))
-        self._tally = BulkResult(ARCHIVE_FAILURES_MAX)
+        self._base_draft = Draft("", attributes, draft.expiry_of(call.headers, call.now_us))
+        self._result = BulkResult(ARCHIVE_FAILURES_MAX)
         # Maps each container seen to whether it was newly created.
         self._containers: dict[str, bool] = {}
         self._created = 0
@@ -70,7 +74,9 @@ class Unpacker:
 
         Raise Refused("BadArchive") or BodyTruncated if the archive is invalid or incomplete.
         """
-        while not self._tally.full and (entry := await self._tar.next()) is not None:
+        while (
+            not self._result.is_at_failure_limit and (entry := await self._tar.next()) is not None
+        ):
             path = entry.name.removeprefix("./").lstrip("/")
             if self._base:
                 path = f"{self._base}/{path}"
@@ -81,7 +87,7 @@ class Unpacker:
             except RingstackError as error:
                 if isinstance(error, BodyTruncated) or error.code == "BadArchive":
                     raise
-                self._tally.fail(path, error)
+                self._result.fail(path, error)
 
     def report(self) -> Report:
         """Return the report of the extraction so far."""
@@ -90,12 +96,12 @@ class Unpacker:
             "Response Body": "",
             "Response Status": status_line(201),
         }
-        if self._tally.errors:
-            fields["Response Status"] = status_line(self._tally.worst)
+        if self._result.errors:
+            fields["Response Status"] = status_line(self._result.error_status)
         elif not self._created:
             fields["Response Status"] = status_line(400)
             fields["Response Body"] = "Invalid Tar File: No Valid Files"
-        return fields, self._tally.errors
+        return fields, self._result.errors
 
     async def _store(self, entry: tar_reader.Entry, path: str) -> None:
         call = self._call
@@ -107,7 +113,7 @@ class Unpacker:
         if entry.size > limits.PUT_BYTES_MAX:
             raise SwiftError(413)
         where = ObjectName(call.account, container, name)
-        await authorise_in(call, Snapshot(call.store, where), "PUT")
+        await authorize_target(call, Snapshot(call.store, where), "PUT")
         await self._ensure_container(container)
         await check_quota(call, call.account, container, entry.size)
         entry_draft = self._draft(entry, name)
@@ -116,12 +122,14 @@ class Unpacker:
             del digest
             return entry_draft
 
-        await call.store.put_object(where, self._tar.body(), finish, check=at_commit(call, where))
+        await call.store.put_object(
+            where, self._tar.body(), finish, check=commit_check(call, where)
+        )
         self._created += 1
 
     def _draft(self, entry: tar_reader.Entry, name: str) -> Draft:
         """Return an entry's draft. Its extended attributes override the request headers."""
-        attributes = dict(self._plan.attributes)
+        attributes = dict(self._base_draft.attributes)
         content_type = draft.content_type_of(self._call.headers, name)
         for key, value in entry.attributes.items():
             raw = value.encode("utf-8", "surrogateescape")
@@ -133,7 +141,7 @@ class Unpacker:
                 metadata.check_item("object", item, raw)
                 attributes["meta:" + item] = metadata.text_of(raw)
         metadata.check_totals((k[5:], v) for k, v in attributes.items() if k.startswith("meta:"))
-        return Draft(content_type, attributes, self._plan.expires_s)
+        return Draft(content_type, attributes, self._base_draft.expires_s)
 
     async def _ensure_container(self, container: str) -> None:
         """Create a container for the archive if it is missing, checking each only once."""

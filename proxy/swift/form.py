@@ -24,7 +24,7 @@ class Part(NamedTuple):
     headers: dict[str, str]
 
 
-def broken(reason: str) -> Refused:
+def bad_form(reason: str) -> Refused:
     """Return the error for a malformed form."""
     return Refused("BadForm", reason)
 
@@ -67,12 +67,12 @@ def boundary_of(content_type: str) -> str | None:
     return boundary if main == "multipart/form-data" and usable else None
 
 
-class Form:
+class FormReader:
     """Sequential reader of a form's parts. Each body is read or skipped before the next part."""
 
     def __init__(self, chunks: AsyncIterator[bytes], boundary: str) -> None:
         self._chunks = chunks
-        self._mark = b"\r\n--" + boundary.encode()
+        self._delimiter = b"\r\n--" + boundary.encode()
         self._buffer = b"\r\n"
         self._in_body = True  # The preamble is skipped like the body of a part.
 
@@ -81,18 +81,18 @@ class Form:
         async for _ in self.body():
             pass
         while len(self._buffer) < 2:
-            await self._more()
+            await self._read_more()
         if self._buffer.startswith(b"--"):
             return None
         while (end := self._buffer.find(b"\r\n\r\n")) < 0:
             if len(self._buffer) > HEAD_BYTES_MAX:
-                raise broken("the headers of a form part are too large")
-            await self._more()
+                raise bad_form("the headers of a form part are too large")
+            await self._read_more()
         head, self._buffer = self._buffer[:end], self._buffer[end + 4 :]
         self._in_body = True
-        while len(self._buffer) < len(self._mark) - 2:
-            await self._more()
-        if self._buffer.startswith(self._mark[2:]):
+        while len(self._buffer) < len(self._delimiter) - 2:
+            await self._read_more()
+        if self._buffer.startswith(self._delimiter[2:]):
             self._buffer = (
                 b"\r\n" + self._buffer
             )  # An empty body may be written without its line break.
@@ -100,24 +100,24 @@ class Form:
 
     async def body(self) -> AsyncIterator[bytes]:
         """Yield the unread bytes of the current part."""
-        keep = len(self._mark) - 1
+        keep = len(self._delimiter) - 1
         while self._in_body:
-            at = self._buffer.find(self._mark)
+            at = self._buffer.find(self._delimiter)
             if at >= 0:
-                chunk, self._buffer = self._buffer[:at], self._buffer[at + len(self._mark) :]
+                chunk, self._buffer = self._buffer[:at], self._buffer[at + len(self._delimiter) :]
                 self._in_body = False
             else:
                 cut = max(0, len(self._buffer) - keep)
                 chunk, self._buffer = self._buffer[:cut], self._buffer[cut:]
                 if not chunk:
-                    await self._more()
+                    await self._read_more()
             if chunk:
                 yield chunk
 
-    async def _more(self) -> None:
+    async def _read_more(self) -> None:
         chunk = await anext(self._chunks, None)
         if chunk is None:
-            raise broken("the form is truncated")
+            raise bad_form("the form is truncated")
         self._buffer += chunk
 
 

@@ -19,10 +19,10 @@ from core.errors import Refused, RingstackError
 from core.http.server import BodyTruncated, Response
 from proxy.snapshot import Snapshot
 from proxy.swift import draft, metadata, tempurl
-from proxy.swift.auth import at_commit, authorise_expiry, authorise_signed
+from proxy.swift.auth import authorize_expiry, check_container_rules, commit_check
 from proxy.swift.call import Call
 from proxy.swift.errors import TEXT, SwiftError, status_line, status_of
-from proxy.swift.form import Form, Part, boundary_of
+from proxy.swift.form import FormReader, Part, boundary_of
 from proxy.swift.names import BAD_NAME, check_object
 from proxy.swift.quota import check_quota
 from proxy.swift.tempurl_handler import keys_by_scope
@@ -72,7 +72,7 @@ async def serve(call: Call) -> Response:
 
 async def _store_files(call: Call, boundary: str, fields: dict[str, str]) -> tuple[int, str]:
     """Store the form's files, filling `fields`, and return the status and message."""
-    form = Form(call.request.body.__aiter__(), boundary)
+    form = FormReader(call.request.body.__aiter__(), boundary)
     count = 0
     status, message = 400, "no files to process"
     while (part := await form.next()) is not None:
@@ -97,7 +97,7 @@ async def _store_files(call: Call, boundary: str, fields: dict[str, str]) -> tup
     return status, message
 
 
-async def _read_field(form: Form, part: Part, fields: dict[str, str], count: int) -> None:
+async def _read_field(form: FormReader, part: Part, fields: dict[str, str], count: int) -> None:
     value = b""
     async for chunk in form.body():
         value = (value + chunk)[:VALUE_BYTES_MAX]
@@ -117,7 +117,7 @@ async def _check_signature(call: Call, fields: Mapping[str, str]) -> None:
     if _number(fields, "expires") < call.now_us / 1_000_000:
         raise SwiftError(401, "FormPost: Form Expired")
     try:
-        algorithm, digest = tempurl.read_digest(fields.get("signature", ""))
+        algorithm, digest = tempurl.parse_digest(fields.get("signature", ""))
     except ValueError:
         raise SwiftError(401, "FormPost: Invalid Signature") from None
     path = f"/v1/{call.account}/{call.container}"
@@ -134,7 +134,7 @@ async def _check_signature(call: Call, fields: Mapping[str, str]) -> None:
         raise SwiftError(401, "FormPost: Invalid Signature")
 
 
-async def _store(call: Call, form: Form, part: Part, fields: Mapping[str, str]) -> None:
+async def _store(call: Call, form: FormReader, part: Part, fields: Mapping[str, str]) -> None:
     size_max = min(_number(fields, "max_file_size"), limits.PUT_BYTES_MAX)
     name = call.name + (part.filename or "")
     if "\0" in name:
@@ -149,9 +149,9 @@ async def _store(call: Call, form: Form, part: Part, fields: Mapping[str, str]) 
     where = ObjectName(call.account, call.container, name)
     call.scope = (call.account, call.container)
     target = Snapshot(call.store, where)
-    await authorise_signed(call, target, "PUT")
+    await check_container_rules(call, target, "PUT")
     if file_draft.expires_s:
-        await authorise_expiry(call, target)
+        await authorize_expiry(call, target)
     remaining = await check_quota(call, call.account, call.container, None)
     size_max = size_max if remaining is None else min(size_max, remaining)
 
@@ -160,7 +160,7 @@ async def _store(call: Call, form: Form, part: Part, fields: Mapping[str, str]) 
         return file_draft
 
     await call.store.put_object(
-        where, _capped(form, size_max), finish, check=at_commit(call, where)
+        where, _limited_body(form, size_max), finish, check=commit_check(call, where)
     )
 
 
@@ -177,7 +177,7 @@ def _headers(part: Part, fields: Mapping[str, str]) -> dict[bytes, bytes]:
     return headers
 
 
-async def _capped(form: Form, size_max: int) -> AsyncIterator[bytes]:
+async def _limited_body(form: FormReader, size_max: int) -> AsyncIterator[bytes]:
     remaining = size_max
     async for chunk in form.body():
         remaining -= len(chunk)

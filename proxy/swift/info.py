@@ -88,7 +88,7 @@ def capabilities(policies: Sequence[Policy]) -> dict[str, Any]:
             "incoming_allow_headers": [],
             "incoming_remove_headers": [],
             "methods": list(tempurl.METHODS),
-            "outgoing_allow_headers": [f"{tempurl.PUBLIC}*"],
+            "outgoing_allow_headers": [f"{tempurl.PUBLIC_META_PREFIX}*"],
             "outgoing_remove_headers": ["x-object-meta-*"],
         },
     }

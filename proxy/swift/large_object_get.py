@@ -17,7 +17,7 @@ import msgspec
 from core.http.server import Response
 from proxy.large_objects import DLO, SLO, LargeObject, Segment, listed_etag, open_large
 from proxy.swift import condition, manifest, ranges
-from proxy.swift.auth import reader
+from proxy.swift.auth import read_authorizer
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError
 from proxy.swift.names import quoted
@@ -38,12 +38,12 @@ async def get(call: Call, stored_object: StoredObject, headers: Headers) -> Resp
     """Handle GET or HEAD. `headers` are the record's headers, with the etag first."""
     record = stored_object.record
     if SLO in record.attributes:
-        return await _static(call, stored_object, headers)
+        return await _get_static(call, stored_object, headers)
     if record.parts:
-        return await _multipart(call, stored_object, headers)
+        return await _get_multipart(call, stored_object, headers)
     if call.params.get("multipart-manifest") == "get":
         return deliver(call, stored_source(call, stored_object, record.content_type), headers)
-    large = await open_large(call.store, stored_object, permit=reader(call))
+    large = await open_large(call.store, stored_object, permit=read_authorizer(call))
     assert large is not None
     headers[0] = ("Etag", f'"{large.digest}"')
     return await _deliver_content(call, large, headers, (large.digest,), one_range=True)
@@ -88,25 +88,27 @@ async def _deliver_content(
 # -- Static large objects -------------------------------------------------------------------------
 
 
-async def _static(call: Call, stored_object: StoredObject, headers: Headers) -> Response:
+async def _get_static(call: Call, stored_object: StoredObject, headers: Headers) -> Response:
     record = stored_object.record
     headers.append(("X-Static-Large-Object", "True"))
-    large = LargeObject(call.store, stored_object, permit=reader(call), depth=0)
+    large = LargeObject(call.store, stored_object, permit=read_authorizer(call), depth=0)
     if call.params.get("multipart-manifest") == "get":
         headers[0] = ("Etag", listed_etag(record.etag))
         if call.params.get("format") == "raw":
-            body = manifest.raw(await large.segments())
-            return _document(call, stored_object, headers, body, content_type=record.content_type)
+            body = manifest.encode_raw(await large.segments())
+            return _deliver_document(
+                call, stored_object, headers, body, content_type=record.content_type
+            )
         return deliver(call, stored_source(call, stored_object, MANIFEST_TYPE), headers)
     headers[0] = ("Etag", f'"{large.digest}"')
     headers.append(("X-Manifest-Etag", listed_etag(record.etag)))
     number = part_number(call)
     if number is not None:
-        return await _span(call, large, headers, number)
+        return await _get_part(call, large, headers, number)
     return await _deliver_content(call, large, headers, (large.digest,))
 
 
-def _document(
+def _deliver_document(
     call: Call, stored_object: StoredObject, headers: Headers, body: bytes, *, content_type: str
 ) -> Response:
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
@@ -136,7 +138,7 @@ def part_number(call: Call) -> int | None:
     return int(text)
 
 
-async def _span(call: Call, large: LargeObject, headers: Headers, number: int) -> Response:
+async def _get_part(call: Call, large: LargeObject, headers: Headers, number: int) -> Response:
     """Return one segment as a 206 response."""
     spans = await large.parts()
     headers.append(("X-Parts-Count", str(len(spans))))
@@ -166,7 +168,7 @@ def spans_of(record: ObjectRecord) -> list[tuple[int, int]]:
     return list(zip(itertools.accumulate(sizes, initial=0), sizes, strict=False))
 
 
-class _Parts(LargeObject):
+class _MultipartObject(LargeObject):
     """An S3 multipart object: a single body with numbered parts."""
 
     async def prepare(self, start: int = 0) -> None:
@@ -179,7 +181,7 @@ class _Parts(LargeObject):
         return self._store.read(self.manifest_object, start, length)
 
 
-async def _multipart(call: Call, stored_object: StoredObject, headers: Headers) -> Response:
+async def _get_multipart(call: Call, stored_object: StoredObject, headers: Headers) -> Response:
     record = stored_object.record
     headers.append(("X-Static-Large-Object", "True"))
     if call.params.get("multipart-manifest") == "get":
@@ -193,12 +195,12 @@ async def _multipart(call: Call, stored_object: StoredObject, headers: Headers) 
             )
             for part in record.parts
         ]
-        return _document(
+        return _deliver_document(
             call, stored_object, headers, msgspec.json.encode(items), content_type=MANIFEST_TYPE
         )
     headers[0] = ("Etag", f'"{record.etag}"')
-    large = _Parts(call.store, stored_object, permit=None, depth=0)
+    large = _MultipartObject(call.store, stored_object, permit=None, depth=0)
     number = part_number(call)
     if number is not None:
-        return await _span(call, large, headers, number)
+        return await _get_part(call, large, headers, number)
     return await _deliver_content(call, large, headers, (record.etag,))

@@ -19,16 +19,16 @@ from store.record import ObjectName
 CONCURRENCY = 16
 
 
-async def describe(call: Call, entries: Sequence[Entry]) -> bool:
+async def fill_links(call: Call, entries: Sequence[Entry]) -> bool:
     """Fill in the link entries of a listing, and return True if there were any."""
     links = [entry for entry in entries if type(entry) is LinkEntry]
     for start in range(0, len(links), CONCURRENCY):
         group = links[start : start + CONCURRENCY]
-        await asyncio.gather(*(_describe(call, entry) for entry in group))
+        await asyncio.gather(*(_fill_link(call, entry) for entry in group))
     return bool(links)
 
 
-async def _describe(call: Call, entry: LinkEntry) -> None:
+async def _fill_link(call: Call, entry: LinkEntry) -> None:
     try:
         link_object = await call.store.get_object(
             ObjectName(call.account, call.container, entry.name)

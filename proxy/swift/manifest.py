@@ -58,7 +58,7 @@ def parse(body: bytes, manifest_location: tuple[str, str]) -> list[ManifestItem]
     problems: list[str] = []
     for index, item in enumerate(items):
         try:
-            parsed_items.append(_item(item, manifest_location, last=index == len(items) - 1))
+            parsed_items.append(_parse_item(item, manifest_location, last=index == len(items) - 1))
         except BadItemError as error:
             problems.append(f"Index {index}: {error}\n")
     if items and not problems and not any(item.path for item in parsed_items):
@@ -72,7 +72,7 @@ def parse(body: bytes, manifest_location: tuple[str, str]) -> list[ManifestItem]
     return parsed_items
 
 
-def _item(item: Any, manifest_location: tuple[str, str], *, last: bool) -> ManifestItem:
+def _parse_item(item: Any, manifest_location: tuple[str, str], *, last: bool) -> ManifestItem:
     if not isinstance(item, dict):
         raise BadItemError("not a JSON object")
     if "data" in item:
@@ -143,7 +143,7 @@ def _span(value: Any, size: int | None) -> ranges.Spec | None:
     return specs[0]
 
 
-def raw(segments: Sequence[Segment]) -> bytes:
+def encode_raw(segments: Sequence[Segment]) -> bytes:
     """Encode a manifest in the format that a client would PUT."""
     items: list[dict[str, Any]] = []
     for segment in segments:

@@ -28,7 +28,7 @@ STORED_HEADERS: dict[bytes, str] = {
     b"expires": "header:expires",
     b"x-robots-tag": "header:x-robots-tag",
 }
-PREFIX_OF_KIND = {
+PREFIX_BY_KIND = {
     "account": b"x-account-meta-",
     "container": b"x-container-meta-",
     "object": b"x-object-meta-",
@@ -110,7 +110,7 @@ def merge_change(kind: str, headers: Mapping[bytes, bytes]) -> dict[str, str | N
 
     A value of None removes an item.
     """
-    prefix = PREFIX_OF_KIND[kind]
+    prefix = PREFIX_BY_KIND[kind]
     removal = prefix.replace(b"x-", b"x-remove-", 1)
     change: dict[str, str | None] = {}
     for name, value in headers.items():

@@ -26,7 +26,7 @@ from proxy.swift import (
     version,
     versioning,
 )
-from proxy.swift.auth import at_commit
+from proxy.swift.auth import commit_check
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.names import check_object
@@ -66,11 +66,11 @@ def plain_headers(record: ObjectRecord, etag: str) -> list[tuple[str, str]]:
     return headers
 
 
-def created(written: StoredObject, etag: str) -> Response:
+def created_response(written: StoredObject, etag: str) -> Response:
     """Return the 201 response for a PUT."""
     modified = http_date(written.record.modified_us)
     headers = [HTML, ("Etag", etag), ("Last-Modified", modified)]
-    return Response(201, headers + versioning.headers_of(written.record))
+    return Response(201, headers + versioning.version_headers(written.record))
 
 
 # -- GET and HEAD ------------------------------------------------------------------------------
@@ -79,12 +79,14 @@ def created(written: StoredObject, etag: str) -> Response:
 async def get(call: Call) -> Response:
     """Handle GET and HEAD."""
     if call.params:
-        stored_object = await version.find(call, call.snapshot(versioning.version_of(call.params)))
+        stored_object = await version.read_version(
+            call, call.snapshot(versioning.version_of(call.params))
+        )
     else:
         stored_object = await call.snapshot().read()
     record = stored_object.record
     attributes = record.attributes
-    version_headers = versioning.headers_of(record, call.settings)
+    version_headers = versioning.version_headers(record, call.container_attributes)
     if record.parts or (attributes and any(key.startswith("swift:") for key in attributes)):
         return await _get_special(call, stored_object, version_headers)
     headers = plain_headers(record, record.etag) + version_headers
@@ -161,17 +163,17 @@ async def put(call: Call) -> Response:
     if length is not None:
         body = call.request.body.__aiter__()
     else:
-        body = limited(call, limits.PUT_BYTES_MAX if remaining is None else remaining)
+        body = limited_body(call, limits.PUT_BYTES_MAX if remaining is None else remaining)
     written = await call.store.put_object(
         call.where,
         body,
         finish,
-        check=at_commit(call, call.where, condition.write_check(headers)),
+        check=commit_check(call, call.where, condition.write_check(headers)),
     )
-    return created(written, written.record.etag)
+    return created_response(written, written.record.etag)
 
 
-async def limited(call: Call, remaining: int) -> AsyncIterator[bytes]:
+async def limited_body(call: Call, remaining: int) -> AsyncIterator[bytes]:
     """Yield a chunked body, and raise 413 if it exceeds `remaining` bytes."""
     body = call.request.body
     while chunk := await body.read():
@@ -193,19 +195,19 @@ async def post(call: Call) -> Response:
         raise SwiftError(400, "A PUT request is required to set a symlink target")
     attributes = metadata.object_attributes(headers)
     if b"x-object-manifest" in headers:
-        attributes[draft.DLO] = draft.manifest_mark(headers[b"x-object-manifest"])
+        attributes[draft.DLO] = draft.validate_manifest_header(headers[b"x-object-manifest"])
     expires_s = draft.expiry_of(headers, call.now_us)
     content_type = draft.content_type_of(headers, "") if headers.get(b"content-type") else ""
 
-    check = at_commit(call, call.where)
+    check = commit_check(call, call.where)
 
     def change(record: ObjectRecord) -> Draft:
         if check is not None:
             check(record)
-        is_version = record.versions is not None or VERSIONING in call.settings
+        is_version = record.versions is not None or VERSIONING in call.container_attributes
         changes_content = attributes.get(draft.DLO) != record.attributes.get(draft.DLO)
         # In a bucket with object lock, the store rejects a new manifest with a specific error.
-        is_rejected_by_store = LOCKING in call.settings and draft.DLO in attributes
+        is_rejected_by_store = LOCKING in call.container_attributes and draft.DLO in attributes
         if is_version and changes_content and not is_rejected_by_store:
             raise SwiftError(409, MANIFEST_IS_FIXED)
         preserved = {key: value for key, value in record.attributes.items() if survives_post(key)}
@@ -237,16 +239,16 @@ async def delete(call: Call) -> Response:
     """Handle DELETE. A missing object returns 404."""
     if call.params.get("multipart-manifest") == "delete":
         return await bulk.delete_large(call)
-    check = at_commit(call, call.where, delete_check(call.headers))
+    check = commit_check(call, call.where, delete_check(call.headers))
     if call.params.get(versioning.PARAMETER):
         return await version.delete(call, check)
     try:
         marker = await call.store.delete_object(
-            call.where, check=version.existing(call.settings, check)
+            call.where, check=version.require_existing(call.container_attributes, check)
         )
     except NotFound:
         raise SwiftError(404) from None
-    return Response(204, [HTML, *([] if marker is None else versioning.headers_of(marker))])
+    return Response(204, [HTML, *([] if marker is None else versioning.version_headers(marker))])
 
 
 def delete_check(headers: Mapping[bytes, bytes]) -> Check | None:

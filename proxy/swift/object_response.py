@@ -37,7 +37,7 @@ def deliver(call: Call, source: Source, headers: list[tuple[str, str]]) -> Respo
     if condition.has_conditions(call.headers):
         status = condition.read_status(call.headers, source.etags, source.modified_us)
         if status is not None:
-            return _unmet(status, headers)
+            return _condition_failed_response(status, headers)
     if call.method == "HEAD":
         headers.append(("Content-Type", source.content_type))
         return Response(200, headers, length=source.size)
@@ -45,20 +45,20 @@ def deliver(call: Call, source: Source, headers: list[tuple[str, str]]) -> Respo
     if value is not None:
         specs = ranges.parse(value)
         if specs and condition.range_applies(call.headers, source.etags, source.modified_us):
-            return _ranged(call, source, headers, specs)
+            return _range_response(call, source, headers, specs)
     headers.append(("Content-Type", source.content_type))
     if source.buffered is not None:
         return Response(200, headers, source.buffered)
     return Response(200, headers, source.read(0, source.size), length=source.size)
 
 
-def _unmet(status: int, headers: Headers) -> Response:
+def _condition_failed_response(status: int, headers: Headers) -> Response:
     if status == 304:
         return Response(304, headers)
     return Response(412, [*headers, HTML])
 
 
-def _ranged(
+def _range_response(
     call: Call, source: Source, headers: list[tuple[str, str]], specs: list[ranges.Spec]
 ) -> Response:
     size = source.size

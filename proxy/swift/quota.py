@@ -42,22 +42,22 @@ def account_change(call: Call) -> dict[str, str | None]:
             if not name.startswith(prefix):
                 continue
             key = "swift:quota-" + name[len(prefix) :].decode("latin-1")
-            if not _is_key(call.context, key):
+            if not _is_quota_key(call.context, key):
                 continue
-            change[key] = None if removal else number(value) or None
+            change[key] = None if removal else parse_quota(value) or None
     if change:
-        require_setter(call)
+        require_quota_admin(call)
     return change
 
 
-def require_setter(call: Call) -> None:
+def require_quota_admin(call: Call) -> None:
     """Raise 403 unless the caller is an administrator from another account."""
     identity = call.identity
     if identity is None or not identity.admin or identity.account == call.account:
         raise SwiftError(403)
 
 
-def _is_key(context: SwiftContext, key: str) -> bool:
+def _is_quota_key(context: SwiftContext, key: str) -> bool:
     base, separator, policy = key.partition(POLICY)
     if base not in {BYTES, COUNT}:
         return False
@@ -69,7 +69,7 @@ def _is_key(context: SwiftContext, key: str) -> bool:
     return True
 
 
-def number(value: bytes, message: str = "Invalid bytes quota.") -> str:
+def parse_quota(value: bytes, message: str = "Invalid bytes quota.") -> str:
     """Return a quota as digits, or "" for none. Raise SwiftError 400 if invalid."""
     text = value.decode("latin-1").strip()
     if text and not (text.isascii() and text.isdigit() and len(text) < 20):

@@ -60,7 +60,7 @@ async def run_to_report(operation: Coroutine[Any, Any, Report]) -> Report:
         }, []
 
 
-async def reported(
+async def report_response(
     accept: str | None,
     status: int,
     root: str,
@@ -88,14 +88,14 @@ async def reported(
         return Response(
             status, head, _single_chunk(declaration + render(content_type, root, fields, errors))
         )
-    return Response(status, head, _beats(task, content_type, root, declaration))
+    return Response(status, head, _heartbeats(task, content_type, root, declaration))
 
 
 async def _single_chunk(body: bytes) -> AsyncIterator[bytes]:
     yield body
 
 
-async def _beats(
+async def _heartbeats(
     task: asyncio.Task[Report], content_type: str, root: str, declaration: bytes
 ) -> AsyncIterator[bytes]:
     yield declaration or b" "

@@ -24,7 +24,7 @@ from proxy.large_objects import (
 )
 from proxy.swift import condition, draft, manifest, metadata, ranges
 from proxy.swift.accept import report_type
-from proxy.swift.auth import at_commit, reader
+from proxy.swift.auth import commit_check, read_authorizer
 from proxy.swift.call import Call
 from proxy.swift.errors import (
     HTML,
@@ -37,9 +37,9 @@ from proxy.swift.info import MANIFEST_BYTES_MAX
 from proxy.swift.names import check_object, quoted
 from proxy.swift.query import is_true
 from proxy.swift.quota import check_quota
-from proxy.swift.report import Report, render, reported
+from proxy.swift.report import Report, render, report_response
 from proxy.swift.timestamp import http_date, iso
-from proxy.swift.versioning import headers_of
+from proxy.swift.versioning import version_headers
 from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 CONCURRENCY = 16
@@ -74,18 +74,20 @@ async def store(
     """Validate all segments and store the manifest, honouring `heartbeat=on`."""
     content_type = report_type(call.header(b"accept"))
     if is_true(call.params.get("heartbeat")):
-        operation = _reported(call, items, base_draft, expected_etag)
-        return await reported(call.header(b"accept"), 202, "upload", operation, at_once=True)
+        operation = _store_and_report(call, items, base_draft, expected_etag)
+        return await report_response(call.header(b"accept"), 202, "upload", operation, at_once=True)
     segments, problems = await resolve_segments(call, items)
     if problems:
-        return Response(400, [("Content-Type", content_type)], render(content_type, "upload", {}, problems))
+        return Response(
+            400, [("Content-Type", content_type)], render(content_type, "upload", {}, problems)
+        )
     written, slo_etag = await _commit(call, segments, base_draft, expected_etag)
     modified = http_date(written.record.modified_us)
     headers = [HTML, ("Etag", f'"{slo_etag}"'), ("Last-Modified", modified)]
-    return Response(201, headers + headers_of(written.record))
+    return Response(201, headers + version_headers(written.record))
 
 
-async def _reported(
+async def _store_and_report(
     call: Call, items: Sequence[manifest.ManifestItem], base_draft: Draft, expected_etag: str
 ) -> Report:
     segments, problems = await resolve_segments(call, items)
@@ -121,7 +123,7 @@ async def _commit(
         )
 
     where = call.where
-    check = at_commit(call, where, condition.write_check(call.headers))
+    check = commit_check(call, where, condition.write_check(call.headers))
     return await call.store.put_object(where, _single_chunk(body), finish, check=check), slo_etag
 
 
@@ -143,7 +145,7 @@ async def resolve_segments(
         where = ObjectName(call.account, *path)
         async with semaphore:
             try:
-                return await read_permitted(call.store, where, reader(call))
+                return await read_permitted(call.store, where, read_authorizer(call))
             except RingstackError as error:
                 return error
 
@@ -174,7 +176,7 @@ async def _check_segment(
     size, etag = record.size, record.etag
     if record.attributes:
         try:
-            inner = await open_large(call.store, segment_object, permit=reader(call))
+            inner = await open_large(call.store, segment_object, permit=read_authorizer(call))
         except RingstackError as error:
             return Segment(), [status_line(status_of(error))]
         if inner is not None:
@@ -230,7 +232,7 @@ async def _collect(
                 container, _, name = segment.name[1:].partition("/")
                 where = ObjectName(call.account, container, name)
                 try:
-                    inner = await read_permitted(call.store, where, reader(call))
+                    inner = await read_permitted(call.store, where, read_authorizer(call))
                 except NotFound:
                     paths[segment.name] = None
                     continue

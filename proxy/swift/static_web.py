@@ -21,17 +21,17 @@ from core.http.server import Response
 from proxy.snapshot import Snapshot
 from proxy.swift import object as objects
 from proxy.swift import web_listing
-from proxy.swift.auth import authorise_in
+from proxy.swift.auth import authorize_target
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError, response_of, status_of
 from proxy.swift.names import Target
 from proxy.swift.query import EMPTY
-from proxy.swift.web_listing import Web
+from proxy.swift.web_listing import WebSettings
 from store.record import ListQuery, ObjectName
 
 READS = frozenset({"GET", "HEAD"})
-WITH_PAGES = frozenset({401, 404})
-Plain = Callable[[Call], Awaitable[Response]]
+ERROR_PAGE_STATUSES = frozenset({401, 404})
+Handler = Callable[[Call], Awaitable[Response]]
 
 
 def is_web_request(call: Call) -> bool:
@@ -41,13 +41,13 @@ def is_web_request(call: Call) -> bool:
     return call.identity is None or call.flag(b"x-web-mode")
 
 
-async def serve(call: Call, handler: Plain) -> Response:
+async def serve(call: Call, handler: Handler) -> Response:
     """Serve a read in web mode, using `handler` if the container is not a website.
 
     Raise SwiftError or a store error on failure.
     """
     if not call.name:
-        return await _container(call, handler)
+        return await _serve_container(call, handler)
     missing: Refused = SwiftError(404)
     marker: Response | None = None
     try:
@@ -58,7 +58,7 @@ async def serve(call: Call, handler: Plain) -> Response:
         if status_of(error) != 404:
             raise
         missing = error
-    settings = await _web_of(call)
+    settings = await _load_settings(call)
     if marker is not None and (
         not settings.is_website or ("Content-Type", settings.directory_type) not in marker.headers
     ):
@@ -67,46 +67,46 @@ async def serve(call: Call, handler: Plain) -> Response:
         raise missing
     folder = call.name if call.name.endswith("/") else call.name + "/"
     if settings.index_name:
-        page = await _page(call, folder + settings.index_name)
+        page = await _serve_page(call, folder + settings.index_name)
         if page is not None:
-            return page if folder == call.name else _with_slash(call)
-    return await _listing(call, settings, folder)
+            return page if folder == call.name else _redirect_with_slash(call)
+    return await _serve_listing(call, settings, folder)
 
 
-async def _container(call: Call, handler: Plain) -> Response:
-    settings = await _web_of(call)
+async def _serve_container(call: Call, handler: Handler) -> Response:
+    settings = await _load_settings(call)
     if not (settings.index_name or settings.listings):
         if call.flag(b"x-web-mode"):
             raise SwiftError(404)
         return await handler(call)
     try:
         index = ObjectName(call.account, call.container, settings.index_name)
-        await authorise_in(call, Snapshot(call.store, index), "GET")
+        await authorize_target(call, Snapshot(call.store, index), "GET")
     except SwiftError as error:
-        return await _failed(call, settings, error)
+        return await _error_page(call, settings, error)
     if not call.request.path.endswith("/"):
-        return _with_slash(call)
-    page = await _page(call, settings.index_name) if settings.index_name else None
-    return page if page is not None else await _listing(call, settings, "")
+        return _redirect_with_slash(call)
+    page = await _serve_page(call, settings.index_name) if settings.index_name else None
+    return page if page is not None else await _serve_listing(call, settings, "")
 
 
-async def _web_of(call: Call) -> Web:
+async def _load_settings(call: Call) -> WebSettings:
     try:
         record = await call.store.get_container(call.account, call.container)
     except NotFound:
-        return web_listing.web_of({})
-    return web_listing.web_of(record.attributes)
+        return web_listing.settings_of({})
+    return web_listing.settings_of(record.attributes)
 
 
 def _subrequest(call: Call, target: Target, params: Mapping[str, str]) -> Call:
     """Return a `Call` for a resource that a page needs, with the same caller."""
     subrequest = Call(call.context, call.request, target, params)
-    subrequest.identity, subrequest.owner = call.identity, call.owner
+    subrequest.identity, subrequest.is_owner = call.identity, call.is_owner
     subrequest.scope = call.scope
     return subrequest
 
 
-async def _page(call: Call, name: str, *, whole: bool = False) -> Response | None:
+async def _serve_page(call: Call, name: str, *, whole: bool = False) -> Response | None:
     """Serve an object of the container, or return None if it is missing.
 
     With `whole`, the request's conditions and ranges are ignored.
@@ -116,14 +116,14 @@ async def _page(call: Call, name: str, *, whole: bool = False) -> Response | Non
     subrequest = _subrequest(call, Target(call.account, call.container, name), EMPTY)
     if whole:
         subrequest.headers = {}
-    await authorise_in(subrequest, subrequest.snapshot(), "GET")
+    await authorize_target(subrequest, subrequest.snapshot(), "GET")
     try:
         return await objects.get(subrequest)
     except NotFound:
         return None
 
 
-async def _listing(call: Call, settings: Web, prefix: str) -> Response:
+async def _serve_listing(call: Call, settings: WebSettings, prefix: str) -> Response:
     """Return a folder's listing, a redirect that adds its slash, or an error page."""
     has_slash = call.name == prefix
     try:
@@ -131,33 +131,33 @@ async def _listing(call: Call, settings: Web, prefix: str) -> Response:
             raise SwiftError(404)
         listing_target = Target(call.account, call.container, "")
         subrequest = _subrequest(call, listing_target, {"prefix": prefix, "delimiter": "/"})
-        await authorise_in(subrequest, subrequest.snapshot(), "GET")
+        await authorize_target(subrequest, subrequest.snapshot(), "GET")
         limit = limits.LISTING_LIMIT_MAX if has_slash else 1
         query = ListQuery(prefix=prefix, delimiter="/", limit=limit)
         page = await call.store.list_objects(call.account, call.container, query)
         if prefix and not page.rows:
             raise SwiftError(404)
     except SwiftError as error:
-        return await _failed(call, settings, error)
+        return await _error_page(call, settings, error)
     if not has_slash:
-        return _with_slash(call)
+        return _redirect_with_slash(call)
     path = f"/v1/{call.account}/{call.container}"
     root, link_query = call.signed_prefix or ("", "")
     body = web_listing.render(settings, path, prefix, page.rows, root=root, query=link_query)
-    headers = [HTML, web_listing.POLICY]
+    headers = [HTML, web_listing.CONTENT_SECURITY_POLICY]
     if call.method == "HEAD":
         return Response(200, headers, length=len(body))
     return Response(200, headers, body)
 
 
-async def _failed(call: Call, settings: Web, error: Refused) -> Response:
+async def _error_page(call: Call, settings: WebSettings, error: Refused) -> Response:
     """Serve the site's error page if the caller may read one, or raise the error."""
     status = status_of(error)
-    if not settings.error_suffix or status not in WITH_PAGES:
+    if not settings.error_suffix or status not in ERROR_PAGE_STATUSES:
         raise error
     name = f"{status}{settings.error_suffix}"
     try:
-        page = await _page(call, name, whole=True)
+        page = await _serve_page(call, name, whole=True)
     except Refused:
         page = None
     if page is None:
@@ -167,7 +167,7 @@ async def _failed(call: Call, settings: Web, error: Refused) -> Response:
     return page
 
 
-def _with_slash(call: Call) -> Response:
+def _redirect_with_slash(call: Call) -> Response:
     """Redirect to the path with a trailing slash, which relative links need."""
     return Response(301, [HTML, ("Location", call.request.path + "/")])
 

@@ -19,19 +19,19 @@ from proxy.large_objects import (
     LINK_SUFFIX,
     MD5_CHARS,
     SLO,
-    check_pin,
-    follow,
+    check_pinned_etag,
+    follow_links,
     listed_etag,
     read_permitted,
 )
 from proxy.swift import condition, draft
-from proxy.swift.auth import at_commit, reader
+from proxy.swift.auth import commit_check, read_authorizer
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.names import check_account_header, check_object, decode, quoted
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
-from proxy.swift.versioning import headers_of
+from proxy.swift.versioning import version_headers
 from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 TARGET = b"x-symlink-target"
@@ -85,7 +85,7 @@ async def put(call: Call) -> Response:
     if target.account:
         attributes[LINK_ACCOUNT] = target.account
     if target.etag:
-        target_object = await _pin(call, target)
+        target_object = await _verify_pinned_target(call, target)
         attributes[LINK_ETAG] = target.etag
         size = target_object.record.attributes.get(LINK_BYTES) or str(target_object.record.size)
         attributes[LINK_BYTES] = size
@@ -101,30 +101,30 @@ async def put(call: Call) -> Response:
         return Draft(content_type, attributes, link_draft.expires_s, etag=digest.md5 + LINK_SUFFIX)
 
     await check_quota(call, call.account, call.container, 0)
-    check = at_commit(call, call.where, condition.write_check(call.headers))
-    stored = await call.store.put_object(call.where, _nothing(), finish, check=check)
+    check = commit_check(call, call.where, condition.write_check(call.headers))
+    stored = await call.store.put_object(call.where, _empty_body(), finish, check=check)
     etag = listed_etag(stored.record.etag)
     modified = http_date(stored.record.modified_us)
     headers = [HTML, ("Etag", etag), ("Last-Modified", modified)]
-    return Response(201, headers + headers_of(stored.record))
+    return Response(201, headers + version_headers(stored.record))
 
 
-async def _nothing() -> AsyncIterator[bytes]:
+async def _empty_body() -> AsyncIterator[bytes]:
     yield b""
 
 
-async def _pin(call: Call, target: Target) -> StoredObject:
+async def _verify_pinned_target(call: Call, target: Target) -> StoredObject:
     """Return a static symlink's target, which must exist and match the pinned ETag."""
     where = target.where
     location = [("Content-Location", location_of(where))]
     try:
-        target_object = await read_permitted(call.store, where, reader(call))
+        target_object = await read_permitted(call.store, where, read_authorizer(call))
     except NotFound:
         raise SwiftError(409, "X-Symlink-Target does not exist", headers=location) from None
     try:
-        check_pin(target.etag, target_object)
+        check_pinned_etag(target.etag, target_object)
         if LINK_ETAG in target_object.record.attributes:
-            await follow(call.store, target_object, permit=reader(call))
+            await follow_links(call.store, target_object, permit=read_authorizer(call))
     except Conflict as error:
         raise SwiftError(409, error.message, headers=location) from None
     return target_object
@@ -155,16 +155,18 @@ async def resolve(call: Call, link: StoredObject) -> StoredObject:
         SwiftError: 404 or 409, with the symlink's target in Content-Location.
     """
     try:
-        return await follow(call.store, link, permit=reader(call))
+        return await follow_links(call.store, link, permit=read_authorizer(call))
     except Conflict as error:
-        raise SwiftError(409, error.message, headers=_first(link)) from None
+        raise SwiftError(409, error.message, headers=_target_location_header(link)) from None
     except NotFound:
-        raise SwiftError(404, headers=_first(link)) from None
+        raise SwiftError(404, headers=_target_location_header(link)) from None
     except SwiftError as error:
-        raise SwiftError(error.status, headers=[*error.headers, *_first(link)]) from None
+        raise SwiftError(
+            error.status, headers=[*error.headers, *_target_location_header(link)]
+        ) from None
 
 
-def _first(link: StoredObject) -> list[tuple[str, str]]:
+def _target_location_header(link: StoredObject) -> list[tuple[str, str]]:
     attributes = link.record.attributes
     container, _, name = attributes[LINK].partition("/")
     account = attributes.get(LINK_ACCOUNT) or link.where.account

@@ -39,7 +39,7 @@ class Entry(NamedTuple):
     attributes: dict[str, str]
 
 
-def broken(reason: str) -> Refused:
+def bad_archive(reason: str) -> Refused:
     """Return the error for an archive that cannot be read any further."""
     return Refused("BadArchive", f"Invalid Tar File: {reason}")
 
@@ -98,7 +98,7 @@ class _Bzip2:
 INFLATERS = {"tar": None, "tar.gz": _Gzip, "tar.bz2": _Bzip2}
 
 
-async def inflated(body: AsyncIterator[bytes], archive_format: str) -> AsyncIterator[bytes]:
+async def decompress(body: AsyncIterator[bytes], archive_format: str) -> AsyncIterator[bytes]:
     """Yield the decompressed bytes of an archive.
 
     `archive_format` is tar, tar.gz or tar.bz2. Concatenated streams are supported, because parallel
@@ -129,12 +129,12 @@ async def inflated(body: AsyncIterator[bytes], archive_format: str) -> AsyncIter
                 if inflater.needs_input and not inflater.eof:
                     break
         except (zlib.error, OSError, EOFError, ValueError) as error:
-            raise broken(str(error)) from None
+            raise bad_archive(str(error)) from None
     if not inflater.eof:
-        raise broken("the compressed stream is truncated")
+        raise bad_archive("the compressed stream is truncated")
 
 
-class Archive:
+class TarReader:
     """Sequential reader of tar entries.
 
     Each entry's body is read or skipped before the next entry.
@@ -152,20 +152,20 @@ class Archive:
         pax: dict[str, str] = {}
         while True:
             await self._skip_body()
-            block = await self._exactly(BLOCK, at_end=True)
+            block = await self._read_exactly(BLOCK, at_end=True)
             if not block.strip(b"\0"):
                 return None
             try:
                 info = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
             except tarfile.HeaderError as error:
-                raise broken(str(error)) from None
+                raise bad_archive(str(error)) from None
             size = info.size
             if info.type in {tarfile.XHDTYPE, tarfile.SOLARIS_XHDTYPE}:
                 pax = _pax_records(await self._header_body(size))
             elif info.type == tarfile.GNUTYPE_LONGNAME:
                 long_name = _text((await self._header_body(size)).rstrip(b"\0"))
             elif info.type == tarfile.GNUTYPE_SPARSE or _is_sparse(pax):
-                raise broken("the archive contains sparse files; create it without --sparse")
+                raise bad_archive("the archive contains sparse files; create it without --sparse")
             elif info.type in FILES:
                 size = _size(pax.get("size"), size)
                 self._begin(size)
@@ -191,15 +191,15 @@ class Archive:
 
     def _begin(self, size: int) -> None:
         if size < 0:
-            raise broken("a negative size")
+            raise bad_archive("a negative size")
         self._left = size
         self._padding = -size % BLOCK
 
     async def _header_body(self, size: int) -> bytes:
         if not 0 <= size <= HEADER_BYTES_MAX:
-            raise broken("an extended header is too large")
-        data = await self._exactly(size)
-        await self._exactly(-size % BLOCK)
+            raise bad_archive("an extended header is too large")
+        data = await self._read_exactly(size)
+        await self._read_exactly(-size % BLOCK)
         return data
 
     async def _read_some(self, size_max: int) -> bytes:
@@ -207,12 +207,12 @@ class Archive:
         while not self._buffer:
             chunk = await anext(self._chunks, None)
             if chunk is None:
-                raise broken("unexpected end of data")
+                raise bad_archive("unexpected end of data")
             self._buffer = chunk
         chunk, self._buffer = self._buffer[:size_max], self._buffer[size_max:]
         return chunk
 
-    async def _exactly(self, size: int, *, at_end: bool = False) -> bytes:
+    async def _read_exactly(self, size: int, *, at_end: bool = False) -> bytes:
         """Read exactly `size` bytes.
 
         With `at_end`, return zeros if the archive ends cleanly here.
@@ -239,7 +239,7 @@ def _size(text: str | None, default: int) -> int:
     if text is None:
         return default
     if not (text.isascii() and text.isdigit() and len(text) < 20):
-        raise broken("invalid size in an extended header")
+        raise bad_archive("invalid size in an extended header")
     return int(text)
 
 
@@ -251,11 +251,11 @@ def _pax_records(data: bytes) -> dict[str, str]:
         space = data.find(b" ", position, position + 20)
         digits = data[position:space] if space > 0 else b""
         if not digits.isdigit():
-            raise broken("invalid extended header")
+            raise bad_archive("invalid extended header")
         end = position + int(digits)
         key, equals, value = data[space + 1 : end - 1].partition(b"=")
         if not equals or end > len(data) or end <= position:
-            raise broken("invalid extended header")
+            raise bad_archive("invalid extended header")
         records[_text(key)] = _text(value)
         position = end
     return records

@@ -29,15 +29,15 @@ from proxy.swift.names import Target
 
 METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE")
 DIGESTS = {"sha1": hashlib.sha1, "sha256": hashlib.sha256, "sha512": hashlib.sha512}
-OF_HEX_LENGTH = {40: "sha1", 64: "sha256", 128: "sha512"}
+ALGORITHM_BY_HEX_LENGTH = {40: "sha1", 64: "sha256", 128: "sha512"}
 KEYS = ("meta:temp-url-key", "meta:temp-url-key-2")
-FORBIDDEN = (b"x-object-manifest", b"x-symlink-target")
+FORBIDDEN_HEADERS = (b"x-object-manifest", b"x-symlink-target")
 ISO_FORMATS = ("%Y-%m-%d", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%dT%H:%M:%SZ")
-PUBLIC = "x-object-meta-public-"
+PUBLIC_META_PREFIX = "x-object-meta-public-"
 INVALID = "401 Unauthorized: Temp URL invalid\n"
 
 
-class Ticket(NamedTuple):
+class TempUrlParams(NamedTuple):
     """Unverified temporary URL parameters from the query string."""
 
     algorithm: str
@@ -49,15 +49,15 @@ class Ticket(NamedTuple):
     inline: bool
 
 
-def is_temporary(params: Mapping[str, str]) -> bool:
+def is_temp_url(params: Mapping[str, str]) -> bool:
     """Return True if the query has a temporary URL signature or expiry."""
     return "temp_url_sig" in params or "temp_url_expires" in params
 
 
-def read_ticket(params: Mapping[str, str]) -> Ticket:
+def parse_params(params: Mapping[str, str]) -> TempUrlParams:
     """Parse the temporary URL parameters, or raise ValueError if they are malformed."""
-    algorithm, digest = read_digest(params.get("temp_url_sig", ""))
-    return Ticket(
+    algorithm, digest = parse_digest(params.get("temp_url_sig", ""))
+    return TempUrlParams(
         algorithm,
         digest,
         _expiry(params.get("temp_url_expires", "")),
@@ -68,7 +68,7 @@ def read_ticket(params: Mapping[str, str]) -> Ticket:
     )
 
 
-def read_digest(text: str) -> tuple[str, bytes]:
+def parse_digest(text: str) -> tuple[str, bytes]:
     """Parse a hex or `algorithm:base64` signature into its algorithm and digest.
 
     Raises:
@@ -77,7 +77,7 @@ def read_digest(text: str) -> tuple[str, bytes]:
     algorithm, colon, value = text.partition(":")
     try:
         if not colon:
-            return OF_HEX_LENGTH[len(text)], binascii.unhexlify(text)
+            return ALGORITHM_BY_HEX_LENGTH[len(text)], binascii.unhexlify(text)
         value = value.replace("-", "+").replace("_", "/").rstrip("=")
         digest = base64.b64decode(value + "=" * (-len(value) % 4), validate=True)
     except (binascii.Error, ValueError, KeyError):
@@ -98,7 +98,7 @@ def _expiry(text: str) -> int:
     raise ValueError("bad expiry")
 
 
-def _texts(url_params: Ticket, method: str, target: Target) -> Iterator[bytes]:
+def _signed_texts(url_params: TempUrlParams, method: str, target: Target) -> Iterator[bytes]:
     """Yield the candidate texts that a valid signature may cover."""
     base = f"/v1/{target.account}/{target.container}/"
     path = base + target.name if url_params.prefix is None else f"prefix:{base}{url_params.prefix}"
@@ -110,7 +110,7 @@ def _texts(url_params: Ticket, method: str, target: Target) -> Iterator[bytes]:
         yield text.encode()
 
 
-def in_force(url_params: Ticket, target: Target, *, now_s: float, peer: str) -> bool:
+def is_applicable(url_params: TempUrlParams, target: Target, *, now_s: float, peer: str) -> bool:
     """Return True if the expiry, prefix and client address allow the request.
 
     The signature is not checked here.
@@ -128,8 +128,8 @@ def in_force(url_params: Ticket, target: Target, *, now_s: float, peer: str) -> 
     return True
 
 
-def signed_by(
-    url_params: Ticket, method: str, target: Target, keys: Mapping[str, list[str]]
+def signing_scope(
+    url_params: TempUrlParams, method: str, target: Target, keys: Mapping[str, list[str]]
 ) -> str | None:
     """Return the scope in `keys` whose key produced the signature, or None.
 
@@ -138,7 +138,7 @@ def signed_by(
     matched_scope: str | None = None
     for scope, secrets in keys.items():
         for secret in secrets:
-            for text in _texts(url_params, method, target):
+            for text in _signed_texts(url_params, method, target):
                 actual = hmac.digest(secret.encode(), text, url_params.algorithm)
                 if hmac.compare_digest(actual, url_params.digest):
                     matched_scope = matched_scope or scope
@@ -164,7 +164,7 @@ def disposition(kind: str, filename: str) -> str:
 
 
 def filter_response_headers(
-    headers: list[tuple[str, str]], url_params: Ticket, name: str, expires: str
+    headers: list[tuple[str, str]], url_params: TempUrlParams, name: str, expires: str
 ) -> list[tuple[str, str]]:
     """Return the response headers for a successful GET or HEAD.
 
@@ -177,7 +177,7 @@ def filter_response_headers(
         if lower == "content-disposition":
             existing = value
         elif lower != "expires" and (
-            not lower.startswith("x-object-meta-") or lower.startswith(PUBLIC)
+            not lower.startswith("x-object-meta-") or lower.startswith(PUBLIC_META_PREFIX)
         ):
             visible_headers.append((header, value))
     if url_params.inline:

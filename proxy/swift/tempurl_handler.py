@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from core.errors import NotFound, RingstackError
 from core.http.server import Response
 from proxy.swift import static_web, tempurl
-from proxy.swift.auth import READS, authorise_signed, unauthorized
+from proxy.swift.auth import READS, check_container_rules, unauthorized
 from proxy.swift.call import Call, SignedPrefix
 from proxy.swift.errors import SwiftError, response_of
 from proxy.swift.names import Target
@@ -34,7 +34,7 @@ async def serve(call: Call, handler: Handler | None) -> Response:
         SwiftError: 401 for an invalid URL, or 400 for a manifest or symlink upload or a version ID.
     """
     try:
-        url_params = tempurl.read_ticket(call.params)
+        url_params = tempurl.parse_params(call.params)
     except ValueError:
         raise invalid(call) from None
     target = Target(call.account, call.container, call.name)
@@ -42,27 +42,27 @@ async def serve(call: Call, handler: Handler | None) -> Response:
     if (
         handler is None
         or call.method not in tempurl.METHODS
-        or not tempurl.in_force(url_params, target, now_s=now_s, peer=call.request.peer)
+        or not tempurl.is_applicable(url_params, target, now_s=now_s, peer=call.request.peer)
     ):
         raise invalid(call)
-    scope = tempurl.signed_by(url_params, call.method, target, await keys_by_scope(call))
+    scope = tempurl.signing_scope(url_params, call.method, target, await keys_by_scope(call))
     if scope is None:
         raise invalid(call)
     if call.method in {"PUT", "POST"}:
-        for header in tempurl.FORBIDDEN:
+        for header in tempurl.FORBIDDEN_HEADERS:
             if header in call.headers:
                 name = header.decode().title()
                 raise SwiftError(400, f"The header {name!r} is not allowed in this tempurl")
     if PARAMETER in call.params:  # The signature does not cover the version ID.
         raise SwiftError(400, f"The parameter {PARAMETER!r} is not allowed in a tempurl")
-    call.identity, call.owner = None, False
+    call.identity, call.is_owner = None, False
     call.scope = (call.account, "" if scope == "account" else call.container)
     params, call.params = call.params, {}
 
     async def plain(request: Call) -> Response:
         if not request.name:  # The signature covers a container only as a static web page.
             raise invalid(request)
-        await authorise_signed(request, request.snapshot(), request.method)
+        await check_container_rules(request, request.snapshot(), request.method)
         return await handler(request)
 
     try:
@@ -74,7 +74,9 @@ async def serve(call: Call, handler: Handler | None) -> Response:
     except RingstackError as error:
         response = response_of(error)
     if call.signed_prefix is not None and (not call.name or call.name.endswith("/")):
-        url_params = url_params._replace(inline=True)  # A listing or an index page is not a download.
+        url_params = url_params._replace(
+            inline=True
+        )  # A listing or an index page is not a download.
     if call.method in {"GET", "HEAD"} and response.status < 300:
         expires = http_date(url_params.expires_s * 1_000_000)
         response.headers = tempurl.filter_response_headers(

@@ -14,7 +14,7 @@ from proxy.access import acl, ownership
 from proxy.archive_names import DELETED_TYPE, draft_of
 from proxy.snapshot import Snapshot
 from proxy.swift import condition, versioning
-from proxy.swift.auth import at_commit, authorise_in, may_copy_tags
+from proxy.swift.auth import authorize_target, commit_check, may_copy_tags
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.quota import check_quota
@@ -27,13 +27,13 @@ from store.versions import ATTRIBUTE, NULL
 TAGS = "s3:tags"
 
 
-async def find(call: Call, snapshot: Snapshot) -> StoredObject:
+async def read_version(call: Call, snapshot: Snapshot) -> StoredObject:
     """Read an authorized snapshot. Raises NotFound, or SwiftError 404 for a delete marker."""
     if snapshot.version_id is not None:
         await _require_versions(call, snapshot.where, snapshot.version_id)
     stored = await snapshot.read()
     if stored.record.is_marker:
-        headers = [("Content-Type", DELETED_TYPE), *versioning.headers_of(stored.record)]
+        headers = [("Content-Type", DELETED_TYPE), *versioning.version_headers(stored.record)]
         raise SwiftError(404, headers=headers)
     return stored
 
@@ -64,21 +64,23 @@ async def restore(call: Call) -> Response:
         raise SwiftError(400, "PUT version-id requests require a zero byte body")
     where = call.where
     source = Snapshot(call.store, where, version_of(call.params))
-    await authorise_in(call, source, "GET")
-    source_version = await find(call, source)
+    await authorize_target(call, source, "GET")
+    source_version = await read_version(call, source)
     await check_quota(call, call.account, call.container, source_version.record.body_size)
     # The expiry applied to the object name, not to this version.
     restored_draft = draft_of(source_version.record)._replace(expires_s=0)
     # As with S3's CopyObject, the new version does not inherit the old version's grants.
     for attribute in (acl.ATTRIBUTE, ownership.OWNER_ATTRIBUTE):
         restored_draft.attributes.pop(attribute, None)
-    if TAGS in restored_draft.attributes and not await may_copy_tags(call, source, restored_draft.attributes[TAGS]):
+    if TAGS in restored_draft.attributes and not await may_copy_tags(
+        call, source, restored_draft.attributes[TAGS]
+    ):
         del restored_draft.attributes[TAGS]
-    check = at_commit(call, where, condition.write_check(call.headers))
+    check = commit_check(call, where, condition.write_check(call.headers))
     stored = await call.store.copy_object(source_version, where, restored_draft, check=check)
     etag, modified = condition.record_etags(stored.record)[0], http_date(stored.record.modified_us)
     headers = [HTML, ("Etag", etag), ("Last-Modified", modified)]
-    return Response(201, headers + versioning.headers_of(stored.record))
+    return Response(201, headers + versioning.version_headers(stored.record))
 
 
 async def delete(call: Call, check: Check | None) -> Response:
@@ -104,7 +106,7 @@ async def delete(call: Call, check: Check | None) -> Response:
     return Response(204, [HTML, *version_headers])
 
 
-def existing(container: Mapping[str, str], check: Check | None) -> Check | None:
+def require_existing(container: Mapping[str, str], check: Check | None) -> Check | None:
     """Extend `check` so that a delete in a versioned container requires an object.
 
     Otherwise the delete would leave a marker for an object that does not exist.

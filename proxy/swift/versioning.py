@@ -57,7 +57,7 @@ def format_version_id(version_id: bytes) -> str:
     return version_id.hex() if version_id else NULL_VERSION_TEXT
 
 
-def headers_of(
+def version_headers(
     record: ObjectRecord, container: Mapping[str, str] | None = None
 ) -> list[tuple[str, str]]:
     """Return the X-Object-Version-Id header if versioning is or was enabled.
@@ -118,7 +118,7 @@ def _location(value: bytes) -> str:
     return container
 
 
-def check(change: dict[str, str | None], attributes: Mapping[str, str]) -> None:
+def validate_change(change: dict[str, str | None], attributes: Mapping[str, str]) -> None:
     """Validate a versioning change against the container's current attributes.
 
     If the container was never versioned, a request to suspend versioning is removed from `change`.

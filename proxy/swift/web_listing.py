@@ -16,11 +16,11 @@ from proxy.swift.timestamp import iso_second
 from store.record import ObjectRow, Summary
 
 DIRECTORY = "application/directory"
-POLICY = (
+CONTENT_SECURITY_POLICY = (
     "Content-Security-Policy",
     "default-src 'none'; style-src * 'unsafe-inline'; img-src * data:; font-src *; base-uri 'none'",
 )
-HEADS = (
+TABLE_HEADER = (
     '<tr id="heading"><th class="colname">Name</th><th class="colsize">Size</th>'
     '<th class="coldate">Date</th></tr>'
 )
@@ -33,7 +33,7 @@ a {text-decoration: none;}
 UNITS = " KMGTPE"
 
 
-class Web(NamedTuple):
+class WebSettings(NamedTuple):
     """Static website settings from a container's `web-*` metadata.
 
     Unset values are empty. Error pages are named `<status><error_suffix>`.
@@ -52,13 +52,13 @@ class Web(NamedTuple):
         return bool(self.index_name or self.error_suffix or self.listings)
 
 
-def web_of(attributes: Mapping[str, str]) -> Web:
+def settings_of(attributes: Mapping[str, str]) -> WebSettings:
     """Read the static website settings from container attributes."""
 
     def get_setting(name: str) -> str:
         return attributes.get(f"meta:web-{name}", "").strip()
 
-    return Web(
+    return WebSettings(
         get_setting("index"),
         get_setting("error"),
         is_true(get_setting("listings")),
@@ -69,7 +69,13 @@ def web_of(attributes: Mapping[str, str]) -> Web:
 
 
 def render(
-    settings: Web, path: str, prefix: str, rows: Iterable[ObjectRow], *, root: str = "", query: str = ""
+    settings: WebSettings,
+    path: str,
+    prefix: str,
+    rows: Iterable[ObjectRow],
+    *,
+    root: str = "",
+    query: str = "",
 ) -> bytes:
     """Render the HTML listing of a folder.
 
@@ -79,7 +85,9 @@ def render(
     title = escape(f"Listing of {settings.label or path}/{prefix}")
     style = STYLE
     if settings.css:
-        style = f'<link rel="stylesheet" type="text/css" href="{escape(_css(settings.css, prefix))}" />'
+        style = (
+            f'<link rel="stylesheet" type="text/css" href="{escape(_css(settings.css, prefix))}" />'
+        )
     folders, objects = [], []
     if len(prefix) > len(root):
         folders.append(_row('id="parent" class="item"', "../" + escape(query), "../"))
@@ -90,13 +98,13 @@ def render(
         elif label:  # Skip the directory marker of the listed folder.
             date = iso_second(summary.modified_us // 1_000_000).rstrip(".").replace("T", " ")
             objects.append(
-                _row(_kind(summary), _link(label, query), label, _size(summary.size), date)
+                _row(_css_class(summary), _link(label, query), label, _size(summary.size), date)
             )
     lines = [
         "<!DOCTYPE html>",
         f"<html>\n<head>\n<title>{title}</title>\n{style}\n</head>\n<body>",
         f'<h1 id="title">{title}</h1>\n<table id="listing">',
-        HEADS,
+        TABLE_HEADER,
         *folders,
         *objects,
         "</table>\n</body>\n</html>\n",
@@ -122,7 +130,7 @@ def _css(css: str, prefix: str) -> str:
     return "../" * prefix.count("/") + quote(css)
 
 
-def _kind(summary: Summary) -> str:
+def _css_class(summary: Summary) -> str:
     """Return the CSS class attribute for an object's content type."""
     kinds = " ".join(f"type-{part}" for part in summary.content_type.lower().split("/"))
     return f'class="item {escape(kinds)}"'

@@ -19,9 +19,9 @@ import msgspec
 import numpy as np
 
 from core.errors import NotFound, RingstackError
-from sim.block.crash_store import CrashObjects, Point, World
-from sim.block.model import Allowed, Content, Expected, block_data, content_of
-from sim.block.workload import STEPS, Workload, perform
+from sim.block.crash_store import CrashObjects, CrashPoint, StoreState
+from sim.block.model import AllowedStates, Content, Expected, block_data, content_of
+from sim.block.workload import STEPS, Workload, run_workload
 from sim.env import SimEnv
 from sim.loop import SimLoop
 from volume.context import create_context
@@ -32,7 +32,7 @@ from volume.tuning import Tuning
 
 MUTANTS = ("early-flush", "early-removal", "no-end", "no-pins")
 VIOLATIONS_MAX = 20
-SMALL = Tuning(
+SMALL_TUNING = Tuning(
     batch_blocks=6,
     window=3,
     leaf_blocks=16,
@@ -76,7 +76,7 @@ class Trial(NamedTuple):
     """One crash scenario to recover from."""
 
     number: int
-    world: World
+    world: StoreState
     expected: Expected
     long: bool  # Also collect garbage and attach again.
 
@@ -95,9 +95,11 @@ def check(
     `points` limits the test to about that many evenly spaced points. The test stops after `enough`
     violations.
     """
-    tuning = SMALL._replace(broken=broken)
+    tuning = SMALL_TUNING._replace(broken=broken)
     workload, recorded = record(seed, steps, tuning)
-    report = Report(seed, points=len(recorded), steps=workload.counts, wrong=list(workload.wrong))
+    report = Report(
+        seed, points=len(recorded), steps=workload.counts, wrong=list(workload.violations)
+    )
     stride = max(1, len(recorded) // points) if points else 1
     rng = random.Random(seed)
     chosen = range(0, len(recorded), stride)
@@ -105,7 +107,7 @@ def check(
         if len(report.wrong) >= enough:
             break
         report.tried += 1
-        for world in recorded[number].crashes(rng):
+        for world in recorded[number].crash_states(rng):
             report.crashes += 1
             trial = Trial(number, world, recorded[number].expected, rng.random() < 0.2)
             report.wrong += [f"point {number}: {violation}" for violation in recover(seed, trial)]
@@ -116,15 +118,15 @@ def check(
 
 def record(
     seed: int, steps: int, tuning: Tuning, kinds: Sequence[tuple[str, int]] = STEPS
-) -> tuple[Workload, list[Point]]:
+) -> tuple[Workload, list[CrashPoint]]:
     """Run the workload once and return it with its recorded crash points."""
     workload = Workload(seed, kinds)
     objects = CrashObjects({}, random.Random(seed + 1), workload.expected)
 
     async def run(env: SimEnv) -> None:
         workload.volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), tuning))
-        await perform(workload, steps)
-        objects.point()
+        await run_workload(workload, steps)
+        objects.record_point()
 
     in_virtual_time(run, seed)
     return workload, objects.points
@@ -135,7 +137,7 @@ def recover(seed: int, trial: Trial) -> list[str]:
 
     async def run(env: SimEnv) -> list[str]:
         objects = CrashObjects(trial.world, random.Random(seed))
-        volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL))
+        volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL_TUNING))
         return await verify(volumes, trial)
 
     return in_virtual_time(run, seed + trial.number)
@@ -147,19 +149,19 @@ async def verify(volumes: StoreVolumes, trial: Trial) -> list[str]:
     for name, allowed in trial.expected.volumes.items():
         violations += await _verify_volume(volumes, name, allowed, long=trial.long)
     for key, allowed in trial.expected.snapshots.items():
-        content = await _attempt(_read_snapshot(volumes, *key))
+        content = await _try_read(_read_snapshot(volumes, *key))
         violations += _violations(f"snapshot {key}", allowed, content)
     return violations
 
 
 async def _verify_volume(
-    volumes: StoreVolumes, name: str, allowed: Allowed, *, long: bool
+    volumes: StoreVolumes, name: str, allowed: AllowedStates, *, long: bool
 ) -> list[str]:
-    content = await _attempt(_read_volume(volumes, name))
+    content = await _try_read(_read_volume(volumes, name))
     violations = _violations(f"volume {name}", allowed, content)
     if violations or content is None or isinstance(content, str):
         return violations
-    after = await _attempt(_write_and_reattach(volumes, name, long=long))
+    after = await _try_read(_write_and_reattach(volumes, name, long=long))
     if isinstance(after, str) or after is None:
         return [f"volume {name} is unusable after recovery: {after}"]
     content[0] = 7
@@ -170,12 +172,12 @@ async def _verify_volume(
     )
 
 
-def _violations(subject: str, allowed: Allowed, content: Content | str | None) -> list[str]:
+def _violations(subject: str, allowed: AllowedStates, content: Content | str | None) -> list[str]:
     violations = content if isinstance(content, str) else allowed.violation(content)
     return [f"{subject} {violations}"] if violations else []
 
 
-async def _attempt(work: Coroutine[Any, Any, Content]) -> Content | str | None:
+async def _try_read(work: Coroutine[Any, Any, Content]) -> Content | str | None:
     """Await a read and return its content, None if missing, or an error message."""
     try:
         return await work
@@ -187,7 +189,7 @@ async def _attempt(work: Coroutine[Any, Any, Content]) -> Content | str | None:
         return f"cannot be read: {error.code}: {error}"
 
 
-def _checked(data: bytes) -> Content:
+def _decode_content(data: bytes) -> Content:
     content = content_of(data)
     return np.full(1, 1 << 63, np.uint64) if content is None else content
 
@@ -195,7 +197,7 @@ def _checked(data: bytes) -> Content:
 async def _read_volume(volumes: StoreVolumes, name: str) -> Content:
     disk = await volumes.attach(name, "recovery")
     try:
-        return _checked(bytes(await disk.read(0, disk.size)))
+        return _decode_content(bytes(await disk.read(0, disk.size)))
     finally:
         disk.abandon()
 
@@ -205,9 +207,9 @@ async def _write_and_reattach(volumes: StoreVolumes, name: str, *, long: bool) -
     disk = await volumes.attach(name, "recovery")
     await disk.write(0, block_data(7, 1), durable=True)
     if long:
-        await disk.upkeep.stop()
-        await disk.upkeep.sweep()
-        await disk.upkeep.collect_all()
+        await disk.maintenance.stop()
+        await disk.maintenance.sweep()
+        await disk.maintenance.collect_all()
     disk.abandon()
     return await _read_volume(volumes, name)
 
@@ -215,7 +217,7 @@ async def _write_and_reattach(volumes: StoreVolumes, name: str, *, long: bool) -
 async def _read_snapshot(volumes: StoreVolumes, name: str, snapshot: str) -> Content:
     view = await volumes.view(name, snapshot_id=snapshot)
     assert view.size % BLOCK_BYTES == 0
-    return _checked(bytes(await view.read(0, view.size)))
+    return _decode_content(bytes(await view.read(0, view.size)))
 
 
 def in_virtual_time(work: Callable[[SimEnv], Coroutine[Any, Any, T]], seed: int) -> T:

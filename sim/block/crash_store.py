@@ -17,15 +17,15 @@ from typing import Any, NamedTuple
 
 from core.env import Buffer
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
-from volume.objects import Piece
+from volume.objects import VolumeObject
 
-UNKNOWN = 0.02  # Fraction of changes with an unknown outcome.
+UNKNOWN_OUTCOME_RATE = 0.02  # Fraction of changes with an unknown outcome.
 DELAY_S = 0.002
-LATE_S = 0.2  # Maximum delay after which an abandoned change can still take effect.
+LATE_APPLY_MAX_S = 0.2  # Maximum delay after which an abandoned change can still take effect.
 SUBSETS_MAX = 8
 
 
-class Stored(NamedTuple):
+class StoredObject(NamedTuple):
     """Stored object with its mark and ETag."""
 
     body: bytes
@@ -33,7 +33,7 @@ class Stored(NamedTuple):
     tag: str
 
 
-World = dict[str, dict[str, Stored]]
+StoreState = dict[str, dict[str, StoredObject]]
 
 
 class Change(NamedTuple):
@@ -46,7 +46,7 @@ class Change(NamedTuple):
     mark: str = ""
     tag: str = ""
 
-    def apply(self, world: World) -> None:
+    def apply(self, world: StoreState) -> None:
         """Apply the change to `world`, raising the same errors as the real store."""
         objects = world.get(self.volume)
         if self.kind == "make":
@@ -61,7 +61,7 @@ class Change(NamedTuple):
             return
         self._apply_in(world, objects)
 
-    def _apply_in(self, world: World, objects: dict[str, Stored]) -> None:
+    def _apply_in(self, world: StoreState, objects: dict[str, StoredObject]) -> None:
         existing = objects.get(self.name)
         if self.kind == "remove":
             if existing is None:
@@ -73,17 +73,17 @@ class Change(NamedTuple):
         if self.kind == "swap" and (existing is None or existing.tag != self.tag):
             raise PreconditionFailed("Changed", f"{self.name} has changed")
         tag = hashlib.md5(self.body, usedforsecurity=False).hexdigest()
-        world[self.volume] = {**objects, self.name: Stored(self.body, self.mark, tag)}
+        world[self.volume] = {**objects, self.name: StoredObject(self.body, self.mark, tag)}
 
 
-class Point(NamedTuple):
+class CrashPoint(NamedTuple):
     """Crash point: the stored state, the in-flight changes and the expected contents."""
 
-    world: World
+    world: StoreState
     in_flight: tuple[Change, ...]
     expected: Any
 
-    def crashes(self, rng: random.Random) -> list[World]:
+    def crash_states(self, rng: random.Random) -> list[StoreState]:
         """Return possible stored states after a crash at this point.
 
         Each state has a subset of the in-flight changes applied in random order.
@@ -95,11 +95,13 @@ class Point(NamedTuple):
                 tuple(rng.random() < 0.5 for _ in range(number)) for _ in range(SUBSETS_MAX - 2)
             ]
             subsets = [(False,) * number, (True,) * number, *samples]
-        return [self._landed(subset, rng) for subset in subsets]
+        return [self._apply_subset(subset, rng) for subset in subsets]
 
-    def _landed(self, subset: tuple[bool, ...], rng: random.Random) -> World:
+    def _apply_subset(self, subset: tuple[bool, ...], rng: random.Random) -> StoreState:
         world = dict(self.world)
-        applied = [change for change, applies in zip(self.in_flight, subset, strict=True) if applies]
+        applied = [
+            change for change, applies in zip(self.in_flight, subset, strict=True) if applies
+        ]
         rng.shuffle(applied)
         for change in applied:
             try:
@@ -109,10 +111,10 @@ class Point(NamedTuple):
         return world
 
 
-class NearObject:
+class LocalReader:
     """Direct read handle for an in-memory object, valid until the object is deleted."""
 
-    def __init__(self, objects: CrashObjects, piece: Piece) -> None:
+    def __init__(self, objects: CrashObjects, piece: VolumeObject) -> None:
         self._objects = objects
         self._piece = piece
 
@@ -135,27 +137,27 @@ class CrashObjects:
 
     def __init__(
         self,
-        world: World,
+        world: StoreState,
         rng: random.Random,
         expected: Callable[[], Any] | None = None,
     ) -> None:
         self.world = world
-        self.points: list[Point] = []
-        self._chance = rng
+        self.points: list[CrashPoint] = []
+        self._rng = rng
         self._expected = expected
         self._in_flight: dict[int, Change] = {}
         self._count = itertools.count()
 
-    def point(self) -> None:
+    def record_point(self) -> None:
         """Record a crash point."""
         if self._expected is not None:
             in_flight = tuple(self._in_flight.values())
-            self.points.append(Point(dict(self.world), in_flight, self._expected()))
+            self.points.append(CrashPoint(dict(self.world), in_flight, self._expected()))
 
-    async def _wait(self) -> None:
-        await asyncio.sleep(self._chance.random() * DELAY_S if self._expected else 0)
+    async def _random_delay(self) -> None:
+        await asyncio.sleep(self._rng.random() * DELAY_S if self._expected else 0)
 
-    async def _do(self, change: Change, stored: Callable[[], None] | None = None) -> None:
+    async def _perform(self, change: Change, stored: Callable[[], None] | None = None) -> None:
         if self._expected is None:
             await asyncio.sleep(0)
             change.apply(self.world)
@@ -164,11 +166,11 @@ class CrashObjects:
             return
         number = next(self._count)
         self._in_flight[number] = change
-        self.point()
-        outcome_unknown = self._chance.random() < UNKNOWN
+        self.record_point()
+        outcome_unknown = self._rng.random() < UNKNOWN_OUTCOME_RATE
         try:
-            await self._wait()
-            if outcome_unknown and self._chance.random() < 0.5:
+            await self._random_delay()
+            if outcome_unknown and self._rng.random() < 0.5:
                 self._apply_late(number, change)
                 raise UnknownOutcome(
                     "UnknownOutcome", "it is unknown whether the operation took effect"
@@ -180,8 +182,8 @@ class CrashObjects:
             raise
         if stored is not None and not outcome_unknown:
             stored()
-        self.point()
-        await self._wait()
+        self.record_point()
+        await self._random_delay()
         if outcome_unknown:
             raise UnknownOutcome(
                 "UnknownOutcome", "it is unknown whether the operation took effect"
@@ -191,10 +193,10 @@ class CrashObjects:
         """Apply an abandoned change after a random delay, or never."""
         if number not in self._in_flight:
             return
-        if change.kind == "drop" or self._chance.random() < 0.3:
+        if change.kind == "drop" or self._rng.random() < 0.3:
             del self._in_flight[number]
             return
-        wait_s = self._chance.random() * LATE_S
+        wait_s = self._rng.random() * LATE_APPLY_MAX_S
         asyncio.get_running_loop().call_later(wait_s, self._apply, number)
 
     def _apply(self, number: int) -> None:
@@ -202,9 +204,9 @@ class CrashObjects:
             self._in_flight.pop(number).apply(self.world)
         except (NotFound, PreconditionFailed, Conflict):
             return
-        self.point()
+        self.record_point()
 
-    def _volume_objects(self, volume: str) -> dict[str, Stored]:
+    def _volume_objects(self, volume: str) -> dict[str, StoredObject]:
         objects = self.world.get(volume)
         if objects is None:
             raise NotFound("NoSuchContainer", f"there is no volume {volume}")
@@ -215,7 +217,7 @@ class CrashObjects:
     async def create_container(self, volume: str, policy: str | None) -> str:
         while True:
             try:
-                await self._do(Change("make", volume))
+                await self._perform(Change("make", volume))
                 return policy or "memory"
             except UnknownOutcome:
                 continue
@@ -230,7 +232,7 @@ class CrashObjects:
         """Retry an idempotent change until its outcome is known, ignoring NotFound."""
         while True:
             try:
-                await self._do(change)
+                await self._perform(change)
                 return
             except UnknownOutcome:
                 continue
@@ -245,35 +247,35 @@ class CrashObjects:
         mark: str,
         stored: Callable[[], None] | None = None,
     ) -> None:
-        await self._do(Change("add", volume, name, body, mark), stored)
+        await self._perform(Change("add", volume, name, body, mark), stored)
 
     async def swap(self, volume: str, name: str, body: bytes, tag: str) -> None:
-        await self._do(Change("swap", volume, name, body, "state", tag))
+        await self._perform(Change("swap", volume, name, body, "state", tag))
 
-    async def find(self, volume: str, name: str) -> Piece:
-        await self._wait()
+    async def find(self, volume: str, name: str) -> VolumeObject:
+        await self._random_delay()
         stored = self._volume_objects(volume).get(name)
         if stored is None:
             raise NotFound("NoSuchObject", f"there is no {name}")
         body = stored.body
         inline = body if len(body) <= 8192 else None
-        return Piece(volume, name, len(body), stored.mark, stored.tag, inline)
+        return VolumeObject(volume, name, len(body), stored.mark, stored.tag, inline)
 
-    async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
-        await self._wait()
+    async def read(self, piece: VolumeObject, start: int, length: int) -> bytes | memoryview:
+        await self._random_delay()
         stored = self._volume_objects(piece.volume).get(piece.name)
         if stored is None:
             raise NotFound("NoSuchObject", f"there is no {piece.name}")
         return memoryview(stored.body)[start : start + length]
 
-    def local_reader(self, piece: Piece) -> NearObject | None:
+    def local_reader(self, piece: VolumeObject) -> LocalReader | None:
         """Return a direct read handle, or None for about a third of the objects."""
         return (
-            None if len(piece.tag) and int(piece.tag[0], 16) % 3 == 0 else NearObject(self, piece)
+            None if len(piece.tag) and int(piece.tag[0], 16) % 3 == 0 else LocalReader(self, piece)
         )
 
     async def read_byte_ranges(
-        self, ranges: Sequence[tuple[Piece, int, int]]
+        self, ranges: Sequence[tuple[VolumeObject, int, int]]
     ) -> list[Buffer | None]:
         """Read several ranges. Missing objects and every fifth range give None."""
         results: list[Buffer | None] = []
@@ -293,6 +295,6 @@ class CrashObjects:
             await self.remove(volume, name)
 
     async def names(self, volume: str, prefix: str, after: str, limit: int) -> list[str]:
-        await self._wait()
+        await self._random_delay()
         objects = sorted(name for name in self._volume_objects(volume) if name.startswith(prefix))
         return [name for name in objects if name > after][:limit]

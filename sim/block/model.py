@@ -17,10 +17,10 @@ from volume.contract import BLOCK_BYTES
 
 Content = NDArray[np.uint64]
 WORDS = BLOCK_BYTES // 8
-MUST, MAY, NOT = "must", "may", "not"
+MUST_EXIST, MAY_EXIST, MUST_NOT_EXIST = "must", "may", "not"
 
 
-class Allowed(NamedTuple):
+class AllowedStates(NamedTuple):
     """Allowed states of a volume or snapshot at one point: existence and contents."""
 
     exists: str
@@ -31,8 +31,8 @@ class Allowed(NamedTuple):
     def violation(self, actual: Content | None) -> str | None:
         """Return a description of the violation, or None if the content is allowed."""
         if actual is None:
-            return "is gone" if self.exists == MUST else None
-        if self.exists == NOT:
+            return "is gone" if self.exists == MUST_EXIST else None
+        if self.exists == MUST_NOT_EXIST:
             return "is there"
         for content in self.history[self.low : self.high + 1]:
             if np.array_equal(content, actual):
@@ -46,8 +46,8 @@ class Expected(NamedTuple):
     Snapshots are keyed by (volume, snapshot).
     """
 
-    volumes: dict[str, Allowed]
-    snapshots: dict[tuple[str, str], Allowed]
+    volumes: dict[str, AllowedStates]
+    snapshots: dict[tuple[str, str], AllowedStates]
 
 
 class VolumeModel:
@@ -56,7 +56,7 @@ class VolumeModel:
     def __init__(self, content: Content) -> None:
         self.history = [content]
         self.flushed = 0
-        self.exists = MAY
+        self.exists = MAY_EXIST
 
     @property
     def content(self) -> Content:
@@ -68,17 +68,17 @@ class VolumeModel:
         """Index of the latest write."""
         return len(self.history) - 1
 
-    def allowed(self) -> Allowed:
+    def allowed(self) -> AllowedStates:
         """Return the states that a crash may leave now."""
-        return Allowed(self.exists, self.history, self.flushed, self.issued)
+        return AllowedStates(self.exists, self.history, self.flushed, self.issued)
 
-    def written(self, block: int, count: int, number: int) -> None:
+    def record_write(self, block: int, count: int, number: int) -> None:
         """Record a write that is about to be issued. A `number` of 0 zeroes the blocks."""
         content = self.content.copy()
         content[block : block + count] = number
         self.history.append(content)
 
-    def replaced(self, content: Content) -> None:
+    def record_replacement(self, content: Content) -> None:
         """Record that the whole content is about to be replaced."""
         self.history.append(content)
 

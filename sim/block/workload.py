@@ -13,10 +13,10 @@ import numpy as np
 
 from core.errors import Conflict, RingstackError, UnknownOutcome
 from sim.block.model import (
-    MAY,
-    MUST,
-    NOT,
-    Allowed,
+    MAY_EXIST,
+    MUST_EXIST,
+    MUST_NOT_EXIST,
+    AllowedStates,
     Content,
     Expected,
     VolumeModel,
@@ -45,7 +45,7 @@ STEPS = (
     ("pause", 3),
 )
 # Step weights that favour creating and removing dependencies between volumes.
-FAMILIES = (
+CLONE_HEAVY_STEPS = (
     ("write", 12),
     ("zero", 4),
     ("flush", 4),
@@ -69,15 +69,15 @@ class Workload:
     """
 
     def __init__(self, seed: int, kinds: Sequence[tuple[str, int]] = STEPS) -> None:
-        self._kinds = kinds
+        self._step_weights = kinds
         self.volumes: StoreVolumes | None = None
-        self._chance = random.Random(seed)
+        self._rng = random.Random(seed)
         self._models: dict[str, VolumeModel] = {}
         self._disks: dict[str, LogDisk] = {}
         self._stale: list[tuple[str, LogDisk]] = []
-        self._snapshots: dict[tuple[str, str], Allowed] = {}
+        self._snapshots: dict[tuple[str, str], AllowedStates] = {}
         self._number = 0
-        self.wrong: list[str] = []
+        self.violations: list[str] = []
         self.counts: dict[str, int] = {}
         self.flush_log: list[
             tuple[int, str, Content]
@@ -114,11 +114,11 @@ class Workload:
         """Run `steps` random steps, tolerating the expected injected errors."""
         for name in ("a", "b"):
             await self._create(name)
-        names = [name for name, weight in self._kinds for _ in range(weight)]
+        names = [name for name, weight in self._step_weights for _ in range(weight)]
         for _ in range(steps):
-            step = self._chance.choice(names)
+            step = self._rng.choice(names)
             self.counts[step] = self.counts.get(step, 0) + 1
-            await getattr(self, f"_{step}")(self._chance.choice(sorted(self._disks)))
+            await getattr(self, f"_{step}")(self._rng.choice(sorted(self._disks)))
         for name in sorted(self._disks):
             await self._flush(name)
             await self._compare(name)
@@ -126,31 +126,31 @@ class Workload:
     async def _create(self, name: str) -> None:
         self._models[name] = VolumeModel(np.zeros(BLOCKS, np.uint64))
         await self._retry(lambda: self._volumes().create(name, BLOCKS * BLOCK_BYTES))
-        self._models[name].exists = MUST
+        self._models[name].exists = MUST_EXIST
         self._disks[name] = await self._attach(name, "workload")
 
     # -- Reads and writes -------------------------------------------------------------------------
 
-    def _run(self) -> tuple[int, int]:
-        block = self._chance.randrange(BLOCKS)
-        return block, min(BLOCKS - block, self._chance.choice([1, 1, 2, 3, 5, 6]))
+    def _random_extent(self) -> tuple[int, int]:
+        block = self._rng.randrange(BLOCKS)
+        return block, min(BLOCKS - block, self._rng.choice([1, 1, 2, 3, 5, 6]))
 
     async def _write(self, name: str) -> None:
-        block, count = self._run()
+        block, count = self._random_extent()
         self._number += 1
-        self._models[name].written(block, count, self._number)
+        self._models[name].record_write(block, count, self._number)
         data = block_data(self._number, count)
-        durable = self._chance.random() < 0.1
+        durable = self._rng.random() < 0.1
         await self._disks[name].write(block * BLOCK_BYTES, data, durable=durable)
         if durable:
-            self._flushed(name, self._models[name].issued)
+            self._record_flush(name, self._models[name].issued)
 
     async def _zero(self, name: str) -> None:
-        block, count = self._run()
-        self._models[name].written(block, count, 0)
+        block, count = self._random_extent()
+        self._models[name].record_write(block, count, 0)
         await self._disks[name].zero(block * BLOCK_BYTES, count * BLOCK_BYTES)
 
-    def _flushed(self, name: str, issued: int) -> None:
+    def _record_flush(self, name: str, issued: int) -> None:
         model = self._models[name]
         model.flushed = issued
         self.flush_log.append((self._number, name, model.history[issued]))
@@ -158,17 +158,17 @@ class Workload:
     async def _flush(self, name: str) -> None:
         issued = self._models[name].issued
         await self._disks[name].flush()
-        self._flushed(name, issued)
+        self._record_flush(name, issued)
 
     async def _pause(self, name: str) -> None:
         """Sleep long enough for buffered writes to flush and for background upkeep to run."""
         del name
-        await asyncio.sleep(self._chance.choice([0.01, 0.05, 0.5]))
+        await asyncio.sleep(self._rng.choice([0.01, 0.05, 0.5]))
 
     async def _compare(self, name: str) -> None:
         content = await self._content(self._disks[name])
         if content is None or not np.array_equal(content, self._models[name].content):
-            self.wrong.append(f"volume {name} does not return the data that was written")
+            self.violations.append(f"volume {name} does not return the data that was written")
 
     @staticmethod
     async def _content(disk: Disk) -> Content | None:
@@ -182,37 +182,39 @@ class Workload:
         self._number += 1
         key = (name, f"s{self._number}")
         at = model.issued
-        self._snapshots[key] = Allowed(MAY, model.history, at, at)
+        self._snapshots[key] = AllowedStates(MAY_EXIST, model.history, at, at)
         await self._retry(lambda: self._volumes().snapshot(*key))
-        self._snapshots[key] = Allowed(MUST, model.history, at, at)
+        self._snapshots[key] = AllowedStates(MUST_EXIST, model.history, at, at)
 
     def _snapshots_of(self, name: str) -> list[tuple[str, str]]:
         """Return the volume's snapshots that definitely exist."""
         return [
-            k for k, allowed in self._snapshots.items() if k[0] == name and allowed.exists == MUST
+            k
+            for k, allowed in self._snapshots.items()
+            if k[0] == name and allowed.exists == MUST_EXIST
         ]
 
     async def _drop(self, name: str) -> None:
         keys = self._snapshots_of(name)
         if keys:
-            await self._drop_snapshot(self._chance.choice(keys))
+            await self._drop_snapshot(self._rng.choice(keys))
 
     async def _drop_snapshot(self, key: tuple[str, str]) -> None:
-        self._snapshots[key] = self._snapshots[key]._replace(exists=MAY)
+        self._snapshots[key] = self._snapshots[key]._replace(exists=MAY_EXIST)
         await self._retry(lambda: self._volumes().drop_snapshot(*key))
-        self._snapshots[key] = self._snapshots[key]._replace(exists=NOT)
+        self._snapshots[key] = self._snapshots[key]._replace(exists=MUST_NOT_EXIST)
 
     async def _clone(self, name: str) -> None:
         keys = self._snapshots_of(name)
         if not keys or len(self._disks) >= VOLUMES_MAX:
             return
-        key = self._chance.choice(keys)
+        key = self._rng.choice(keys)
         self._number += 1
         clone = f"c{self._number}"
         source = self._snapshots[key]
         self._models[clone] = VolumeModel(source.history[source.low])
         await self._retry(lambda: self._volumes().clone(clone, *key))
-        self._models[clone].exists = MUST
+        self._models[clone].exists = MUST_EXIST
         self._disks[clone] = await self._attach(clone, "workload")
         await self._compare(clone)
 
@@ -221,17 +223,17 @@ class Workload:
         others = [other for other in sorted(self._disks) if other != name]
         if not others:
             return
-        pair = (name, self._chance.choice(others))
+        pair = (name, self._rng.choice(others))
         self._number += 1
         keys = [(member, f"g{self._number}") for member in pair]
         before = [self._models[member].flushed for member in pair]
         models = [self._models[member] for member in pair]
         for key, model, low in zip(keys, models, before, strict=True):
-            self._snapshots[key] = Allowed(MAY, model.history, low, 1 << 30)
+            self._snapshots[key] = AllowedStates(MAY_EXIST, model.history, low, 1 << 30)
         first_flush = len(self.flush_log)
         snapshot_task = asyncio.get_running_loop().create_task(self._volumes().snapshot_group(keys))
-        while not snapshot_task.done() and self._chance.random() < 0.9:
-            member = self._chance.choice(pair)
+        while not snapshot_task.done() and self._rng.random() < 0.9:
+            member = self._rng.choice(pair)
             await self._write(member)
             await self._flush(member)
         try:
@@ -254,9 +256,9 @@ class Workload:
         allowed = self._snapshots[key]._replace(high=model.issued)
         violation = "is torn" if content is None else allowed.violation(content)
         if violation or content is None:
-            self.wrong.append(f"snapshot {key} {violation}")
+            self.violations.append(f"snapshot {key} {violation}")
             content = model.content
-        self._snapshots[key] = Allowed(MUST, [content], 0, 0)
+        self._snapshots[key] = AllowedStates(MUST_EXIST, [content], 0, 0)
         return content
 
     def _check_cut(
@@ -274,7 +276,7 @@ class Workload:
             if name in pair and number < newest:
                 member_content = contents[pair.index(name)]
                 if int(member_content.max()) < int(content.max()):
-                    self.wrong.append(
+                    self.violations.append(
                         f"the group snapshot of {pair} contains write {newest} but not write "
                         f"{number}"
                     )
@@ -292,21 +294,21 @@ class Workload:
         await old_writer
         await self._adopt(name, disk, model)
         if await self._stale_write_succeeds(old):
-            self.wrong.append(f"a superseded attachment of {name} flushed successfully")
+            self.violations.append(f"a superseded attachment of {name} flushed successfully")
 
     async def _adopt(self, name: str, disk: LogDisk, model: VolumeModel) -> None:
         self._disks[name] = disk
         content = await self._content(disk)
         violation = "is torn" if content is None else model.reset_to(content)
         if violation:
-            self.wrong.append(f"after a take-over, volume {name} {violation}")
+            self.violations.append(f"after a take-over, volume {name} {violation}")
 
     async def _write_as_old_owner(self, name: str) -> None:
         """Keep writing through the old attachment during a takeover."""
         try:
-            for _ in range(self._chance.randrange(6)):
+            for _ in range(self._rng.randrange(6)):
                 await self._write(name)
-                if self._chance.random() < 0.5:
+                if self._rng.random() < 0.5:
                     await self._flush(name)
         except Fenced:
             return
@@ -327,11 +329,11 @@ class Workload:
         keys = self._snapshots_of(name)
         if not keys:
             return
-        key = self._chance.choice(keys)
+        key = self._rng.choice(keys)
         await self._disks.pop(name).close()
         model, snapshot = self._models[name], self._snapshots[key]
         model.flushed = model.issued
-        model.replaced(snapshot.history[snapshot.low])
+        model.record_replacement(snapshot.history[snapshot.low])
         await self._retry(lambda: self._volumes().revert(*key))
         model.flushed = model.issued
         self._disks[name] = await self._attach(name, "workload")
@@ -357,18 +359,20 @@ class Workload:
         for key in self._snapshots_of(name):
             await self._drop_snapshot(key)
         disk = self._disks.pop(name)
-        self._models[name].exists = MAY
+        self._models[name].exists = MAY_EXIST
         try:
             await self._retry(lambda: self._volumes().delete(name))
         except Conflict as error:
-            self.wrong.append(f"volume {name} cannot be deleted: {error}")
-        self._models[name].exists = NOT
+            self.violations.append(f"volume {name} cannot be deleted: {error}")
+        self._models[name].exists = MUST_NOT_EXIST
         disk.abandon()
 
 
-async def perform(workload: Workload, steps: int) -> None:
+async def run_workload(workload: Workload, steps: int) -> None:
     """Run the workload and record any RingstackError as a violation."""
     try:
         await workload.run(steps)
     except RingstackError as error:
-        workload.wrong.append(f"the workload failed: {type(error).__name__} {error.code}: {error}")
+        workload.violations.append(
+            f"the workload failed: {type(error).__name__} {error.code}: {error}"
+        )

@@ -19,8 +19,8 @@ from volume.contract import BLOCK_BYTES
 from volume.entry import decode_footer, footer_bytes
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
-from volume.objects import Piece
-from volume.tuning import STANDARD, Tuning
+from volume.objects import VolumeObject
+from volume.tuning import DEFAULT_TUNING, Tuning
 
 TAIL_BYTES = 64 * 1024
 
@@ -46,7 +46,7 @@ class Figures(NamedTuple):
         return self.logged / self.written
 
 
-class HollowObjects(CrashObjects):
+class FooterOnlyObjects(CrashObjects):
     """Object store that retains only log entry footers. Entry data reads as zeros."""
 
     def __init__(self) -> None:
@@ -72,13 +72,13 @@ class HollowObjects(CrashObjects):
         self._sizes[name] = len(body)
         await super().add(volume, name, body[-footer_bytes(body) :], mark, stored)
 
-    async def find(self, volume: str, name: str) -> Piece:
+    async def find(self, volume: str, name: str) -> VolumeObject:
         piece = await super().find(volume, name)
         if name not in self._sizes:
             return piece
         return piece._replace(size=self._sizes[name], inline=None)
 
-    async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
+    async def read(self, piece: VolumeObject, start: int, length: int) -> bytes | memoryview:
         if piece.name not in self._sizes:
             return await super().read(piece, start, length)
         footer = self.world[piece.volume][piece.name].body
@@ -90,7 +90,7 @@ class HollowObjects(CrashObjects):
 
 
 def amplification(
-    blocks: int, turns: float, *, seed: int = 1, tuning: Tuning = STANDARD
+    blocks: int, turns: float, *, seed: int = 1, tuning: Tuning = DEFAULT_TUNING
 ) -> Figures:
     """Fill a volume, overwrite it at random and measure the second half of the writes.
 
@@ -98,7 +98,7 @@ def amplification(
     """
 
     async def run(env: SimEnv) -> Figures:
-        objects = HollowObjects()
+        objects = FooterOnlyObjects()
         volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), tuning))
         await volumes.create("v", blocks * BLOCK_BYTES)
         disk = await volumes.attach("v", "test")
@@ -114,9 +114,11 @@ def amplification(
             await disk.write(rng.randrange(blocks) * BLOCK_BYTES, data)
             if number % step == 0:
                 await disk.flush()
-                await disk.upkeep.idle()
+                await disk.maintenance.wait_idle()
                 if number > count // 2:
-                    fullness_samples.append(ledger.live_blocks / (ledger.blocks - ledger.dead_blocks))
+                    fullness_samples.append(
+                        ledger.live_blocks / (ledger.blocks - ledger.dead_blocks)
+                    )
         return Figures(
             count - count // 2,
             objects.logged - start[0],

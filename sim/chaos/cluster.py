@@ -34,11 +34,11 @@ from ring.store import RingStore
 from sim.chaos.network import Network
 from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode
 from store.cluster import Cluster
-from store.repair.plan import piece_work, range_work
+from store.repair.plan import plan_piece_repair, plan_range_repair
 from store.repair.tables import fetch_all
 
 PART_POWER = 8
-LINK_S = 5.0
+CONNECT_TIMEOUT_S = 5.0
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -71,8 +71,8 @@ class LiveCluster:
         self.device_count = devices
         self.network = Network()
         self.nodes: list[LiveNode] = []
-        self.first_count = nodes
-        self._gone: list[LiveNode] = []
+        self.initial_node_count = nodes
+        self._retired: list[LiveNode] = []
 
     # -- Setup ------------------------------------------------------------------------------------
 
@@ -80,7 +80,7 @@ class LiveCluster:
         """Create and start every node. Raises Refused if namespaces are unavailable."""
         self.network.start()
         try:
-            for _ in range(self.first_count):
+            for _ in range(self.initial_node_count):
                 self._add_node()
             self._install()
             self.start_nodes(self.nodes)
@@ -192,7 +192,7 @@ class LiveCluster:
     def retire(self, node: LiveNode) -> None:
         """Stop an expelled node permanently."""
         self.nodes.remove(node)
-        self._gone.append(node)
+        self._retired.append(node)
         node.kill()
 
     # -- Faults -----------------------------------------------------------------------------------
@@ -207,7 +207,7 @@ class LiveCluster:
         self.start_nodes([node for node in self.nodes if not node.up])
 
     @contextlib.contextmanager
-    def any_partition(self, rng: random.Random) -> Iterator[None]:
+    def random_partition(self, rng: random.Random) -> Iterator[None]:
         """Split the nodes into two random sides while the context is active.
 
         Traffic is blocked in one or both directions.
@@ -250,11 +250,13 @@ class LiveCluster:
     async def health(self) -> Health:
         """Compare the tables of all devices, as repair does."""
         with self.links() as cluster:
-            await cluster.wait_up(LINK_S)
+            await cluster.wait_up(CONNECT_TIMEOUT_S)
             tables = await fetch_all(cluster.targets)
             devices = [device.id for device in cluster.epoch.devices]
-            fills, handoffs = piece_work(cluster.epoch, tables, devices)
-            differing = sum(len(range_work(cluster.epoch, tables, device)) for device in tables)
+            fills, handoffs = plan_piece_repair(cluster.epoch, tables, devices)
+            differing = sum(
+                len(plan_range_repair(cluster.epoch, tables, device)) for device in tables
+            )
             return Health(len(devices) - len(tables), len(fills), len(handoffs), differing)
 
     async def repair_now(self) -> None:

@@ -16,7 +16,7 @@ from contextlib import closing
 
 from apid.check.compare import open_facts_database
 from apid.check.facts import COLUMNS, JOB
-from apid.check.gather import Values, rows_of
+from apid.check.gather import Values, fetch_rows
 from blockd.backup.swift_target import ACCOUNT
 from core.api.client import Client
 from core.auth.keyring import Keyring
@@ -25,13 +25,13 @@ from core.installation import Installation, host_of
 from core.real import RealEnv
 from core.sql.database import Database
 from sim.plane import rules
-from sim.plane.judge import SEEN, THERE
+from sim.plane.judge import EXISTING_IDS_QUERY, OBSERVED_TABLES
 from sim.plane.ledger import Ledger
 from sim.plane.site import token_for
-from sim.plane.stage import ORDER, create_initial_resources
+from sim.plane.stage import DELETE_ORDER, create_initial_resources
 from sim.plane.users import Caller, User
 
-READ = {
+OBSERVED_COLUMNS = {
     **COLUMNS,
     **dict.fromkeys(("block_job", "compute_job", "image_job"), f"{JOB}, attempts"),
     "block_volume": COLUMNS["block_volume"] + ", multiattach",
@@ -39,8 +39,8 @@ READ = {
     "network_floatingip": COLUMNS["network_floatingip"] + ", fixed_ip_address",
 }
 PROJECTS = ("demo", "other")
-LOOK_S = 1.0
-REST_S = 300.0  # Operations that take longer than this count as stuck.
+POLL_INTERVAL_S = 1.0
+IDLE_TIMEOUT_S = 300.0  # Operations that take longer than this count as stuck.
 STEPS_PER_BATCH = 10
 
 
@@ -61,7 +61,9 @@ class EventLog:
 class LiveCloudUnderTest:
     """Running cloud as seen by the test users."""
 
-    def __init__(self, installation: Installation, endpoints: Sequence[str], world: EventLog) -> None:
+    def __init__(
+        self, installation: Installation, endpoints: Sequence[str], world: EventLog
+    ) -> None:
         self._installation, self._endpoints = installation, endpoints
         self.world = world
         self._env = RealEnv()
@@ -106,10 +108,10 @@ class LiveChecker:
 
     def __init__(self, database: Database, ledger: Ledger) -> None:
         self._database, self._ledger = database, ledger
-        self._gone: set[str] = set()
+        self._deleted: set[str] = set()
 
     def record_deleted(self, name: str) -> None:
-        self._gone.add(name)
+        self._deleted.add(name)
 
     async def check_invariants(self) -> list[str]:
         return await self.check(rules.ALWAYS)
@@ -132,7 +134,7 @@ class LiveChecker:
         """Copy the current tables and the results reported to users into SQLite."""
         ledger = self._ledger
         facts: dict[str, list[Values]] = {
-            "gone": [(name,) for name in self._gone],
+            "gone": [(name,) for name in self._deleted],
             "made": [
                 (kind, name, ledger.may_be_deleted(name))
                 for kind, names in ledger.created.items()
@@ -140,10 +142,10 @@ class LiveChecker:
             ],
         }
         async with self._database.read() as db:
-            for table, columns in READ.items():
-                facts[table] = await rows_of(db, table, columns)
-        state_db = open_facts_database(facts, READ, SEEN, rules.VIEWS)
-        state_db.execute(f"INSERT INTO seen.there {THERE}")
+            for table, columns in OBSERVED_COLUMNS.items():
+                facts[table] = await fetch_rows(db, table, columns)
+        state_db = open_facts_database(facts, OBSERVED_COLUMNS, OBSERVED_TABLES, rules.VIEWS)
+        state_db.execute(f"INSERT INTO seen.there {EXISTING_IDS_QUERY}")
         return state_db
 
 
@@ -151,26 +153,26 @@ class LiveDriver:
     """Workload driver for one running cloud, from initial setup to final cleanup."""
 
     def __init__(self, cloud: LiveCloudUnderTest, database: Database, seed: int) -> None:
-        self.initial, self.ledger = cloud, Ledger()
+        self.cloud, self.ledger = cloud, Ledger()
         self.checker = LiveChecker(database, self.ledger)
         self._random = random.Random(seed)
 
     def _caller(self, kind: type[Caller], project: str) -> Caller:
         caller_random = random.Random(self._random.getrandbits(64))
-        return kind(self.initial, self.ledger, self.checker, project, caller_random)
+        return kind(self.cloud, self.ledger, self.checker, project, caller_random)
 
     async def create_initial_resources(self) -> None:
         """Create the resources that users start with."""
         await create_initial_resources(self._caller(Caller, "admin"), PROJECTS)
 
-    async def work(self, users: int, seconds: float) -> None:
+    async def run_users(self, users: int, seconds: float) -> None:
         """Run `users` concurrent random workloads for `seconds`."""
         until = time.monotonic() + seconds
 
         async def days(user: Caller) -> None:
             assert isinstance(user, User)
             while time.monotonic() < until:
-                await user.work(STEPS_PER_BATCH)
+                await user.run(STEPS_PER_BATCH)
 
         callers = [self._caller(User, PROJECTS[index % len(PROJECTS)]) for index in range(users)]
         await asyncio.gather(*map(days, callers))
@@ -183,39 +185,39 @@ class LiveDriver:
         """
         began = time.monotonic()
         while True:
-            stuck = await self.checker.check(AT_REST)
+            stuck = await self.checker.check(IDLE_RULES)
             took_s = time.monotonic() - began
-            if not stuck or took_s > REST_S:
+            if not stuck or took_s > IDLE_TIMEOUT_S:
                 return took_s, stuck
-            self.initial.world.note("operations still in progress:", *stuck)
-            await asyncio.sleep(LOOK_S)
+            self.cloud.world.note("operations still in progress:", *stuck)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def clear(self) -> list[str]:
+    async def delete_everything(self) -> list[str]:
         """Delete all resources as an administrator and return the leftovers.
 
         It takes two passes, because resources in use during the first pass are free in the second.
         """
         admin = self._caller(Caller, "admin")
         for _ in range(2):
-            for kind in ORDER:
+            for kind in DELETE_ORDER:
                 resource_rows = await self.checker.rows(rules.TO_DELETE[kind])
                 for (name,) in resource_rows:
                     await admin.remove(kind, str(name))
                 if resource_rows:
                     await self.wait_until_idle()
-        return await self.checker.check(NOTHING_LEFT) + await self.initial.left()
+        return await self.checker.check(LEFTOVER_RULES) + await self.cloud.left()
 
 
 def _rules(queries: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
     return {name: queries[name] for name in names}
 
 
-AT_REST = {name: query for name, query in rules.STUCK.items() if "seen." not in query}
-AT_REST["work"] += " WHERE kind != 'image.hash'"  # No request waits for image hashing.
-KEPT = _rules(
-    rules.RESTING, ("lost", "forgotten", "volume made for a server that does not know it")
+IDLE_RULES = {name: query for name, query in rules.STUCK.items() if "seen." not in query}
+IDLE_RULES["work"] += " WHERE kind != 'image.hash'"  # No request waits for image hashing.
+DURABILITY_RULES = _rules(
+    rules.WHEN_IDLE, ("lost", "forgotten", "volume made for a server that does not know it")
 )
-NOTHING_LEFT = {
+LEFTOVER_RULES = {
     **{
         f"left in {table}": f"SELECT id FROM {table}"  # noqa: S608 - our own names
         for table in (

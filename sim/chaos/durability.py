@@ -32,9 +32,9 @@ from sim.history import History
 
 POLL_S = 2.0
 QUIET_S = 0.5
-FSCK_S = 600.0
-STEADY = 3  # Consecutive health polls without a change.
-AFTER_S = 5.0  # Load time after healing that still counts towards the fault's error window.
+FSCK_TIMEOUT_S = 600.0
+STEADY_POLLS = 3  # Consecutive health polls without a change.
+POST_HEAL_S = 5.0  # Load time after healing that still counts towards the fault's error window.
 Progress = Callable[[str], None]
 
 
@@ -73,7 +73,7 @@ class Result(msgspec.Struct):
         return not self.failures
 
 
-class Check:
+class DurabilityCheck:
     """One durability test run on a cluster."""
 
     def __init__(self, cluster: LiveCluster, options: Options, progress: Progress) -> None:
@@ -119,45 +119,45 @@ class Check:
         return self.results
 
     def _coded_policy(self) -> str:
-        return "erasure-4-2" if self.cluster.first_count >= 6 else "erasure-2-1"
+        return "erasure-4-2" if self.cluster.initial_node_count >= 6 else "erasure-2-1"
 
     async def _inject_fault(self, fault: FaultInjector) -> None:
         load = self._load
         assert load is not None
         result = Result(fault.title)
         self.results.append(result)
-        history, contenders = self._contend()
-        load.new_tally()
+        history, contenders = self._start_contenders()
+        load.start_phase()
         load.violations.clear()
         load.fault_started()
-        load.go()
+        load.resume()
         loop = asyncio.get_running_loop()
         try:
             began = loop.time()
-            await asyncio.to_thread(fault.begin, self.cluster, self._rng)
+            await asyncio.to_thread(fault.inject, self.cluster, self._rng)
             await asyncio.sleep(max(0.0, self.options.hold_s - (loop.time() - began)))
             healed = loop.time()
             await asyncio.to_thread(self.cluster.heal)
-            if fault.after is not None:
-                await asyncio.to_thread(fault.after, self.cluster)
-            await asyncio.sleep(AFTER_S)
+            if fault.after_heal is not None:
+                await asyncio.to_thread(fault.after_heal, self.cluster)
+            await asyncio.sleep(POST_HEAL_S)
             load.fault_ended()
-            stats = load.new_tally()
+            stats = load.start_phase()
             result.whole_after_s = await self._wait_replicated(load, healed)
         except RingstackError as error:
             result.failures.append(error.message)
-            stats = load.new_tally()
+            stats = load.start_phase()
             await asyncio.to_thread(self.cluster.heal)
             load.fault_ended()
-        await stop(contenders)
+        await cancel_tasks(contenders)
         await load.pause()
         if not result.failures:
             result.failures += await asyncio.to_thread(fsck, self.cluster)
         result.audited = await load.audit(min(self.options.audit, self.options.objects))
         self._verify(result, fault, stats, history)
-        self.progress(line_of(result))
+        self.progress(format_row(result))
 
-    def _contend(self) -> tuple[History, list[asyncio.Task[None]]]:
+    def _start_contenders(self) -> tuple[History, list[asyncio.Task[None]]]:
         """Start clients that contend for the same object names, new for each fault."""
         history, last_etags = History(), dict[str, str | None]()
         self._phase += 1
@@ -194,16 +194,16 @@ class Check:
             health = await self.cluster.health()
             took_s = loop.time() - since
             if health.fully_replicated:
-                load.go()
+                load.resume()
                 return took_s
             steady, steady_s = (steady + 1, steady_s) if health == last else (0, took_s)
             last = health
-            if steady == STEADY and health.orphans_only:
+            if steady == STEADY_POLLS and health.orphans_only:
                 only_orphans = not await asyncio.to_thread(fsck, self.cluster)
                 if only_orphans:
-                    load.go()
+                    load.resume()
                     return steady_s
-            load.go()
+            load.resume()
             if took_s > self.options.whole_s:
                 self.progress(f"  not fully replicated after {took_s:.0f} s: {describe(health)}")
                 return None
@@ -231,8 +231,8 @@ class Check:
         longest_s = max(stats.longest_read_s, stats.longest_write_s)
         if fault.bounded and longest_s > self.options.window_s:
             result.failures.append(f"an operation took {longest_s:.1f} s")
-        if stats.given_up:
-            result.failures.append(f"{stats.given_up} operations were abandoned")
+        if stats.abandoned:
+            result.failures.append(f"{stats.abandoned} operations were abandoned")
         if result.whole_after_s is None and not result.failures:
             result.failures.append("not fully replicated in time")
 
@@ -248,20 +248,20 @@ class Check:
         result.failures = load.violations[:10] + await asyncio.to_thread(
             fsck, self.cluster, deep=True
         )
-        self.progress(line_of(result))
+        self.progress(format_row(result))
 
 
 def fsck(cluster: LiveCluster, *, deep: bool = False) -> list[str]:
     """Run `ringstack fsck` and return its findings. `deep` reads every byte."""
     arguments = ("fsck", "--deep") if deep else ("fsck",)
     try:
-        cluster.nodes[0].command(*arguments, timeout_s=FSCK_S)
+        cluster.nodes[0].command(*arguments, timeout_s=FSCK_TIMEOUT_S)
     except Unavailable as error:
         return error.message.splitlines()[:8]
     return []
 
 
-async def stop(tasks: Sequence[asyncio.Task[None]]) -> None:
+async def cancel_tasks(tasks: Sequence[asyncio.Task[None]]) -> None:
     """Cancel tasks, wait for them to finish and re-raise the first error."""
     for task in tasks:
         task.cancel()
@@ -278,7 +278,7 @@ def describe(health: Health) -> str:
     )
 
 
-def line_of(result: Result) -> str:
+def format_row(result: Result) -> str:
     """Format a result as a row of the report table."""
     recovery_time = "-" if result.whole_after_s is None else f"{result.whole_after_s:.0f}"
     text = (

@@ -19,7 +19,7 @@ CLOCK_SKEW_S = 300.0
 SLOW_S = 0.25
 FLIPS = 8  # Bit flips per corrupted segment.
 SEGMENT_SHARE = 0.01
-APPLY_S = 900.0
+APPLY_TIMEOUT_S = 900.0
 
 
 class FaultInjector(NamedTuple):
@@ -32,9 +32,9 @@ class FaultInjector(NamedTuple):
 
     kind: str
     title: str
-    begin: Callable[[LiveCluster, random.Random], None]
+    inject: Callable[[LiveCluster, random.Random], None]
     bounded: bool = True
-    after: Callable[[LiveCluster], None] | None = None
+    after_heal: Callable[[LiveCluster], None] | None = None
 
 
 def pick_node(cluster: LiveCluster, rng: random.Random) -> LiveNode:
@@ -69,7 +69,7 @@ def split(cluster: LiveCluster, rng: random.Random) -> None:
     cluster.network.split(*_sides(cluster, rng))
 
 
-def half_split(cluster: LiveCluster, rng: random.Random) -> None:
+def one_way_partition(cluster: LiveCluster, rng: random.Random) -> None:
     """Drop packets from one zone to the others, but not in the opposite direction."""
     inside, outside = _sides(cluster, rng)
     cluster.network.block((a, b) for a in inside for b in outside)
@@ -100,7 +100,7 @@ def break_disk(cluster: LiveCluster, rng: random.Random) -> None:
     node.set_disk(rng.choice(node.devices()), FaultyDisk(broken=True))
 
 
-def rot(cluster: LiveCluster, rng: random.Random) -> None:
+def inject_bit_rot(cluster: LiveCluster, rng: random.Random) -> None:
     """Flip bits in 1% of the segments (at least one), all within one zone."""
     total = sum(len(node.segments()) for node in cluster.nodes)
     nodes = cluster.zone(rng.randint(1, cluster.zones))
@@ -133,12 +133,12 @@ def wipe(cluster: LiveCluster, rng: random.Random) -> None:
     device = rng.choice(node.devices())
     node.wipe(device)
     cluster.nodes[0].command("ring", "replace", str(device.id))
-    apply(cluster)
+    apply_ring(cluster)
 
 
-def apply(cluster: LiveCluster) -> None:
+def apply_ring(cluster: LiveCluster) -> None:
     """Apply the staged ring and wait until all data has moved."""
-    cluster.nodes[0].command("ring", "apply", timeout_s=APPLY_S)
+    cluster.nodes[0].command("ring", "apply", timeout_s=APPLY_TIMEOUT_S)
 
 
 def join_three(cluster: LiveCluster, rng: random.Random) -> None:
@@ -146,16 +146,16 @@ def join_three(cluster: LiveCluster, rng: random.Random) -> None:
     del rng
     for _ in range(3):
         cluster.join_node()
-    apply(cluster)
+    apply_ring(cluster)
 
 
 def remove_node(cluster: LiveCluster, rng: random.Random) -> None:
     """Drain a node and remove it from the cluster."""
-    node = rng.choice(cluster.nodes[cluster.first_count :] or cluster.nodes[1:])
+    node = rng.choice(cluster.nodes[cluster.initial_node_count :] or cluster.nodes[1:])
     primary_node = cluster.nodes[0]
     for device in node.devices():
         primary_node.command("ring", "remove", str(device.id))
-    apply(cluster)
+    apply_ring(cluster)
     primary_node.command("node", "remove", node.name)
     cluster.retire(node)
 
@@ -168,10 +168,10 @@ def change_weights(cluster: LiveCluster, rng: random.Random) -> None:
         primary_node.command(
             "ring", "set-weight", str(cluster.nodes[number].devices()[0].id), str(weight)
         )
-    apply(cluster)
+    apply_ring(cluster)
 
 
-def lose_everything(cluster: LiveCluster, rng: random.Random) -> None:
+def kill_all(cluster: LiveCluster, rng: random.Random) -> None:
     """Send SIGKILL to every process of every node at the same time."""
     del rng
     for node in cluster.nodes:
@@ -183,16 +183,16 @@ FAULTS = (
     FaultInjector("kill", "loss of a whole zone", lose_zone),
     FaultInjector("pause", "a node hangs", pause),
     FaultInjector("partition", "partition, both ways", split),
-    FaultInjector("partition", "partition, one way", half_split),
+    FaultInjector("partition", "partition, one way", one_way_partition),
     FaultInjector("clock", "clocks 5 min off", skew_clocks),
     FaultInjector("disk-full", "a device full", fill_disk),
     FaultInjector("slow", "a device slow", slow_disk),
     FaultInjector("broken", "a device with I/O errors", break_disk),
-    FaultInjector("bitrot", "flipped bits", rot, after=scrub),
+    FaultInjector("bitrot", "flipped bits", inject_bit_rot, after_heal=scrub),
     FaultInjector("wipe", "a device wiped", wipe),
     FaultInjector("ring", "three nodes join", join_three),
     FaultInjector("ring", "a node leaves", remove_node),
     FaultInjector("ring", "weights change", change_weights),
-    FaultInjector("kill-all", "everything killed at once", lose_everything, bounded=False),
+    FaultInjector("kill-all", "everything killed at once", kill_all, bounded=False),
 )
 KINDS = tuple(dict.fromkeys(trouble.kind for trouble in FAULTS))

@@ -17,12 +17,14 @@ from sim import ledger
 from sim.chaos.workload import Endpoints
 from sim.ledger import ABSENT, Entry
 
-ATTEMPT_S = 2.0
+ATTEMPT_TIMEOUT_S = 2.0
 ATTEMPT_BYTES_S = 2_000_000  # Larger bodies extend the timeout at this rate.
 # How long a failed endpoint is avoided. This exceeds the time that another endpoint takes to fail.
 AVOID_S = 4.0
-GIVE_UP_S = 60.0
-OPEN_S = 30.0  # Unacknowledged writes cannot take effect later than this after a fault ends.
+OPERATION_TIMEOUT_S = 60.0
+PENDING_WRITE_MAX_S = (
+    30.0  # Unacknowledged writes cannot take effect later than this after a fault ends.
+)
 BUCKETS = ("durable", "coded")
 
 Send = Callable[[S3Client], Awaitable[Response]]
@@ -34,7 +36,7 @@ class PhaseStats:
 
     operations: int = 0
     attempts_failed: int = 0
-    given_up: int = 0
+    abandoned: int = 0
     longest_read_s: float = 0.0
     longest_write_s: float = 0.0
     durations_s: list[float] = field(default_factory=list)
@@ -74,7 +76,7 @@ class EndpointPool:
         """Return the client for an endpoint."""
         return self._clients[number]
 
-    def failed(self, number: int, now: float) -> None:
+    def mark_failed(self, number: int, now: float) -> None:
         """Avoid an endpoint for `AVOID_S` seconds."""
         self._bad_until[number] = now + AVOID_S
 
@@ -92,16 +94,18 @@ class Load:
     ) -> None:
         self.endpoints = EndpointPool(endpoints)
         self.violations: list[str] = []
-        self.tally = PhaseStats()
+        self.stats = PhaseStats()
         self.read_only = False
         self._in_fault = False
         self._running = asyncio.Event()
-        self._busy = 0
+        self._in_flight = 0
         self._idle = asyncio.Event()
         self._idle.set()
         names_per_writer = -(-names // writers)
         self.writers = [
-            Writer(self, number, names_per_writer, rate / writers, random.Random(f"{seed}/{number}"))
+            Writer(
+                self, number, names_per_writer, rate / writers, random.Random(f"{seed}/{number}")
+            )
             for number in range(writers)
         ]
 
@@ -109,7 +113,7 @@ class Load:
         """Write every object once, without rate limiting."""
         await asyncio.gather(*(writer.fill() for writer in self.writers))
 
-    def go(self) -> None:
+    def resume(self) -> None:
         """Start or resume the writers."""
         self._running.set()
 
@@ -118,24 +122,24 @@ class Load:
         self._running.clear()
         await self._idle.wait()
 
-    def new_tally(self) -> PhaseStats:
+    def start_phase(self) -> PhaseStats:
         """Start a new phase and return the previous phase's statistics."""
-        last, self.tally = self.tally, PhaseStats()
+        last, self.stats = self.stats, PhaseStats()
         return last
 
-    async def turn(self) -> None:
+    async def wait_until_running(self) -> None:
         """Wait until the load is not paused."""
         await self._running.wait()
 
-    def begin(self) -> None:
+    def request_started(self) -> None:
         """Record the start of a request."""
-        self._busy += 1
+        self._in_flight += 1
         self._idle.clear()
 
-    def end(self) -> None:
+    def request_finished(self) -> None:
         """Record the end of a request."""
-        self._busy -= 1
-        if not self._busy:
+        self._in_flight -= 1
+        if not self._in_flight:
             self._idle.set()
 
     def fault_started(self) -> None:
@@ -145,14 +149,14 @@ class Load:
     def fault_ended(self) -> None:
         """Record a fault's end, which sets a deadline for all pending writes."""
         self._in_fault = False
-        until = self.open_until(asyncio.get_running_loop().time())
+        until = self.pending_until(asyncio.get_running_loop().time())
         for writer in self.writers:
             for entry in writer.entries.values():
                 entry.fault_ended(until)
 
-    def open_until(self, now: float) -> float:
+    def pending_until(self, now: float) -> float:
         """Return the time after which a write that is unacknowledged now cannot apply."""
-        return float("inf") if self._in_fault else now + OPEN_S
+        return float("inf") if self._in_fault else now + PENDING_WRITE_MAX_S
 
     async def run(self) -> None:
         """Run all writers until cancelled."""
@@ -194,10 +198,10 @@ class Writer:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(self._rng.expovariate(self._rate))
-            await self._load.turn()
+            await self._load.wait_until_running()
             drawn = self._rng.random() * (0.6 if self._load.read_only else 1.0)
             key = self._rng.choice(self._keys)
-            self._load.begin()
+            self._load.request_started()
             began = loop.time()
             try:
                 if drawn < 0.6:
@@ -209,9 +213,9 @@ class Writer:
                 else:
                     await self._list(key)
             finally:
-                self._load.end()
+                self._load.request_finished()
             took_s = loop.time() - began
-            stats = self._load.tally
+            stats = self._load.stats
             stats.operations += 1
             stats.durations_s.append(took_s)
             if 0.6 <= drawn < 0.97:
@@ -231,30 +235,30 @@ class Writer:
     async def _retry_until_response(
         self, send: Send, size: int, on_unknown_outcome: Callable[[float], None] | None
     ) -> Response | None:
-        """Try endpoints in turn until one responds, or return None after `GIVE_UP_S`.
+        """Try endpoints in turn until one responds, or return None after `OPERATION_TIMEOUT_S`.
 
         `on_unknown_outcome` is called for each attempt with an unknown outcome.
         """
         load, loop = self._load, asyncio.get_running_loop()
-        deadline = loop.time() + GIVE_UP_S
+        deadline = loop.time() + OPERATION_TIMEOUT_S
         while loop.time() < deadline:
             number = load.endpoints.choose(self._rng, loop.time())
             began = loop.time()
             try:
-                async with asyncio.timeout(ATTEMPT_S + size / ATTEMPT_BYTES_S):
+                async with asyncio.timeout(ATTEMPT_TIMEOUT_S + size / ATTEMPT_BYTES_S):
                     response = await send(load.endpoints.client(number))
                 if response.status < 500:
-                    load.tally.bytes_written += size
+                    load.stats.bytes_written += size
                     return response
             except (Failed, OSError, TimeoutError):
                 pass
             if on_unknown_outcome is not None:
-                on_unknown_outcome(load.open_until(loop.time()))
-            load.tally.attempts_failed += 1
-            load.endpoints.failed(number, loop.time())
+                on_unknown_outcome(load.pending_until(loop.time()))
+            load.stats.attempts_failed += 1
+            load.endpoints.mark_failed(number, loop.time())
             if loop.time() - began < 0.05:
                 await asyncio.sleep(0.05)
-        load.tally.given_up += 1
+        load.stats.abandoned += 1
         return None
 
     async def _put(self, key: tuple[str, str]) -> None:

@@ -17,7 +17,7 @@ KILL = "kill"
 PAUSE = "pause"
 PARTITION = "partition"
 KINDS = (KILL, PAUSE, PARTITION)
-EVERY_S = 1.5
+INTERVAL_S = 1.5
 PAUSE_S = 2.5
 PARTITION_S = 6.0
 
@@ -35,7 +35,7 @@ class LiveNemesis:
         seed: int,
         partition: Partition | None = None,
         *,
-        every_s: float = EVERY_S,
+        every_s: float = INTERVAL_S,
         pause_s: float = PAUSE_S,
     ) -> None:
         self._every_s, self._pause_s = every_s, pause_s
@@ -43,7 +43,7 @@ class LiveNemesis:
         self._partition = partition
         self._kinds = list(kinds)
         self._random = random.Random(seed)
-        self.done: dict[str, int] = dict.fromkeys(kinds, 0)
+        self.fault_counts: dict[str, int] = dict.fromkeys(kinds, 0)
 
     async def run(self) -> None:
         """Inject faults until cancelled. A paused daemon is resumed on cancellation."""
@@ -53,13 +53,13 @@ class LiveNemesis:
             await asyncio.sleep(self._every_s * (0.5 + self._random.random()))
             kind = self._random.choice(self._kinds)
             if kind == PARTITION and self._partition is not None:
-                self.done[kind] += 1
+                self.fault_counts[kind] += 1
                 with self._partition(self._random):
                     await asyncio.sleep(PARTITION_S * self._random.random())
                 continue
             name, pid = self._random.choice(sorted(self._pids().items()))
             del name
-            self.done[kind] += 1
+            self.fault_counts[kind] += 1
             with contextlib.suppress(ProcessLookupError):
                 if kind == KILL:
                     os.kill(pid, signal.SIGKILL)

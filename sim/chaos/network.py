@@ -24,10 +24,10 @@ PREFIX = "ringstack"
 # Reserved for network benchmarks (RFC 2544), so it conflicts with nothing.
 SUBNET = "198.18.7"
 HUB_ADDRESS = f"{SUBNET}.254"
-NOWHERE = "02:00:00:00:00:fe"  # Unused MAC address.
+BLACKHOLE_MAC = "02:00:00:00:00:fe"  # Unused MAC address.
 NAMESPACES = Path("/run/netns")
 CLONE_NEWNET = 0x40000000
-GONE_S = 5.0
+KILL_TIMEOUT_S = 5.0
 
 
 class Network:
@@ -112,8 +112,8 @@ class Network:
         for source in {source for source, _ in new_pairs}:
             lines = [
                 (
-                    f"neigh replace {self._place(target)} lladdr {NOWHERE} nud permanent dev "
-                    f"{self._device(source)}"
+                    f"neigh replace {self._ip_address(target)} lladdr {BLACKHOLE_MAC} nud permanent dev "
+                    f"{self._interface(source)}"
                 )
                 for origin, target in sorted(new_pairs)
                 if origin == source
@@ -130,7 +130,7 @@ class Network:
         """Remove all partitions."""
         for source in {source for source, _ in self._blocked}:
             lines = [
-                f"neigh del {self._place(target)} dev {self._device(source)}"
+                f"neigh del {self._ip_address(target)} dev {self._interface(source)}"
                 for origin, target in sorted(self._blocked)
                 if origin == source
             ]
@@ -145,11 +145,11 @@ class Network:
         """Bring a node's network link back up."""
         ip(f"-n {self.hub} link set v{number} up")
 
-    def _place(self, number: int) -> str:
+    def _ip_address(self, number: int) -> str:
         return HUB_ADDRESS if number < 0 else self.address(number)
 
     @staticmethod
-    def _device(number: int) -> str:
+    def _interface(number: int) -> str:
         return "br0" if number < 0 else "eth0"
 
     def _batch(self, number: int, lines: list[str]) -> None:
@@ -181,7 +181,9 @@ def remove_leftovers() -> None:
 
 def ip(arguments: str) -> str:
     """Run `ip` and return its output. Raises Refused with its error message on failure."""
-    process = subprocess.run(["ip", *arguments.split()], capture_output=True, text=True, check=False)
+    process = subprocess.run(
+        ["ip", *arguments.split()], capture_output=True, text=True, check=False
+    )
     if process.returncode:
         raise Refused("NetworkFailed", f"ip {arguments}: {process.stderr.strip()}")
     return process.stdout
@@ -195,7 +197,7 @@ def _pids(name: str) -> list[int]:
 
 
 def _remove(name: str) -> None:
-    deadline = time.monotonic() + GONE_S
+    deadline = time.monotonic() + KILL_TIMEOUT_S
     while (pids := [pid for pid in _pids(name) if pid != os.getpid()]) and (
         time.monotonic() < deadline
     ):

@@ -25,7 +25,7 @@ from sim.chaos.workload import Endpoints
 OBJECT_PORT = 8080
 API_PORT = 5000
 CLUSTER_PORT = 7100
-COMMAND_S = 120.0
+COMMAND_TIMEOUT_S = 120.0
 
 
 class LiveNode:
@@ -38,8 +38,8 @@ class LiveNode:
         self.zone = zone
         self.address = network.address(number)
         self.installation = Installation(data)
-        self._faults = data.with_suffix(".faults")
-        self._options = FaultConfig()
+        self._faults_file = data.with_suffix(".faults")
+        self._fault_config = FaultConfig()
         self._starting: subprocess.Popen[str] | None = None
 
     @property
@@ -59,7 +59,7 @@ class LiveNode:
         starting, self._starting = self._starting, None
         if starting is None:
             return
-        output, _ = starting.communicate(timeout=COMMAND_S)
+        output, _ = starting.communicate(timeout=COMMAND_TIMEOUT_S)
         if starting.returncode:
             raise Unavailable("StartFailed", f"{self.name} did not start: {output.strip()}")
 
@@ -124,7 +124,7 @@ class LiveNode:
             env={
                 **os.environ,
                 **environment_for(self.installation.data),
-                FAULTS_FILE: str(self._faults),
+                FAULTS_FILE: str(self._faults_file),
             },
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -133,7 +133,7 @@ class LiveNode:
             cwd=self.installation.data.parent,
         )
 
-    def command(self, *arguments: str, timeout_s: float = COMMAND_S) -> str:
+    def command(self, *arguments: str, timeout_s: float = COMMAND_TIMEOUT_S) -> str:
         """Run `ringstack ...` on this node and return its output.
 
         Raises:
@@ -214,26 +214,26 @@ class LiveNode:
 
     def set_clock(self, skew_s: float) -> None:
         """Skew the wall clock of all daemons by `skew_s` seconds."""
-        self._options = FaultConfig(skew_s, self._options.disks)
+        self._fault_config = FaultConfig(skew_s, self._fault_config.disks)
         self._write_faults()
 
     def set_disk(self, device: Device, fault: FaultyDisk) -> None:
         """Make a device slow, full or broken."""
-        disks = {**self._options.disks, f"{device.path}/": fault, device.path: fault}
-        self._options = FaultConfig(self._options.clock_skew_s, disks)
+        disks = {**self._fault_config.disks, f"{device.path}/": fault, device.path: fault}
+        self._fault_config = FaultConfig(self._fault_config.clock_skew_s, disks)
         self._write_faults()
 
     def clear_faults(self) -> None:
         """Clear all clock and disk faults."""
-        self._options = FaultConfig()
+        self._fault_config = FaultConfig()
         self._write_faults()
 
     def _write_faults(self) -> None:
         import msgspec
 
-        temporary = self._faults.with_suffix(".new")
-        temporary.write_bytes(msgspec.json.encode(self._options))
-        temporary.replace(self._faults)
+        temporary = self._faults_file.with_suffix(".new")
+        temporary.write_bytes(msgspec.json.encode(self._fault_config))
+        temporary.replace(self._faults_file)
 
     def wipe(self, device: Device) -> None:
         """Kill a device's daemon and empty the device's directory."""

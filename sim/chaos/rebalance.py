@@ -37,7 +37,7 @@ P99_FLOOR_MS = 50.0  # A p99 latency below this is always acceptable.
 Progress = Callable[[str], None]
 
 
-class Figures(msgspec.Struct):
+class RingChangeResult(msgspec.Struct):
     """Measurements of one ring change.
 
     Byte counts cover blob pieces only, because the plan excludes records.
@@ -68,23 +68,23 @@ class Figures(msgspec.Struct):
         return max(0, self.moved_bytes - self.written_bytes) / max(1, self.planned_bytes)
 
 
-Disturb = Callable[[Figures, RebalanceMonitor], Awaitable[None]]
+Disturb = Callable[[RingChangeResult, RebalanceMonitor], Awaitable[None]]
 
 
-class Rebalance:
+class RebalanceCheck:
     """One rebalance test run on a cluster."""
 
     def __init__(self, cluster: LiveCluster, options: Options, progress: Progress) -> None:
         self.cluster = cluster
         self.options = options
         self.progress = progress
-        self.results: list[Figures] = []
+        self.results: list[RingChangeResult] = []
         self._rng = random.Random(options.seed)
         # Bytes copied by noded processes that have exited.
         self._moved_before: dict[str, int] = {}
         self._load: Load | None = None
 
-    async def run(self, joiners: int) -> list[Figures]:
+    async def run(self, joiners: int) -> list[RingChangeResult]:
         """Fill the cluster, then run both ring changes.
 
         Raises:
@@ -92,7 +92,7 @@ class Rebalance:
         """
         await self.cluster.wait_serving()
         endpoints = [node.endpoints() for node in self.cluster.nodes]
-        coded = "erasure-4-2" if self.cluster.first_count >= 6 else "erasure-2-1"
+        coded = "erasure-4-2" if self.cluster.initial_node_count >= 6 else "erasure-2-1"
         await create_buckets(endpoints[0], coded=coded)
         options = self.options
         load = self._load = Load(
@@ -109,11 +109,11 @@ class Rebalance:
             await self._wait_replicated()
             load.read_only = True
             baseline = await self._measure_baseline(load)
-            await self._join(load, baseline, joiners)
+            await self._join_nodes(load, baseline, joiners)
             await self._wait_replicated()
             load.read_only = False
             baseline = await self._measure_baseline(load)
-            await self._leave(load, baseline)
+            await self._drain_node(load, baseline)
             await load.pause()
             await self._audit(load)
         finally:
@@ -140,29 +140,29 @@ class Rebalance:
 
     async def _measure_baseline(self, load: Load) -> PhaseStats:
         """Measure the load without a rebalance, as a baseline."""
-        load.new_tally()
-        load.go()
+        load.start_phase()
+        load.resume()
         await asyncio.sleep(self.options.hold_s)
-        return load.new_tally()
+        return load.start_phase()
 
-    async def _join(self, load: Load, baseline: PhaseStats, joiners: int) -> None:
-        result = Figures(f"{joiners} nodes join")
+    async def _join_nodes(self, load: Load, baseline: PhaseStats, joiners: int) -> None:
+        result = RingChangeResult(f"{joiners} nodes join")
         self.results.append(result)
         for _ in range(joiners):
             await asyncio.to_thread(self.cluster.join_node)
-        await self._change(result, load, baseline, None)
+        await self._apply_and_measure(result, load, baseline, None)
 
-    async def _leave(self, load: Load, baseline: PhaseStats) -> None:
+    async def _drain_node(self, load: Load, baseline: PhaseStats) -> None:
         leaving_node = self.cluster.nodes[1]
-        result = Figures(f"{leaving_node.name} leaves; pause, kills")
+        result = RingChangeResult(f"{leaving_node.name} leaves; pause, kills")
         self.results.append(result)
         for device in leaving_node.devices():
-            await asyncio.to_thread(self._ring, "remove", str(device.id))
-        await self._change(result, load, baseline, self._disturb)
+            await asyncio.to_thread(self._ring_command, "remove", str(device.id))
+        await self._apply_and_measure(result, load, baseline, self._inject_faults)
 
-    async def _change(
+    async def _apply_and_measure(
         self,
-        result: Figures,
+        result: RingChangeResult,
         load: Load,
         baseline: PhaseStats,
         disturb: Disturb | None,
@@ -171,26 +171,26 @@ class Rebalance:
         primary_node = self.cluster.nodes[0]
         plan = await asyncio.to_thread(primary_node.json, "ring", "plan")
         result.planned_bytes = int(plan["bytes"] or 0)
-        before = await self._moved()
-        load.new_tally()
+        before = await self._moved_bytes()
+        load.start_phase()
         loop = asyncio.get_running_loop()
         began = loop.time()
-        await asyncio.to_thread(self._ring, "apply", "--detach")
+        await asyncio.to_thread(self._ring_command, "apply", "--detach")
         try:
             predicted_end = await self._watch(result, disturb)
         except RingstackError as error:
             result.failures.append(error.message)
             predicted_end = None
         result.seconds = round(loop.time() - began, 1)
-        stats = load.new_tally()
-        result.moved_bytes = await self._moved() - before
+        stats = load.start_phase()
+        result.moved_bytes = await self._moved_bytes() - before
         result.written_bytes = stats.bytes_written * 3
         if predicted_end is not None and disturb is None:
             result.eta_error = round(abs(predicted_end - loop.time()) / (loop.time() - began), 3)
         self._verify(result, stats, baseline)
-        self.progress(line_of(result))
+        self.progress(format_row(result))
 
-    async def _watch(self, result: Figures, disturb: Disturb | None) -> float | None:
+    async def _watch(self, result: RingChangeResult, disturb: Disturb | None) -> float | None:
         """Wait until all data has moved and return the finish time predicted at 10%."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.options.whole_s * 3
@@ -218,11 +218,11 @@ class Rebalance:
             )
         return predicted_end
 
-    async def _disturb(self, result: Figures, monitor: RebalanceMonitor) -> None:
+    async def _inject_faults(self, result: RingChangeResult, monitor: RebalanceMonitor) -> None:
         """Kill `ring follow`, pause, kill the primary node's noded, then resume."""
         primary_node = self.cluster.nodes[0]
         await asyncio.to_thread(primary_node.kill_command, "ring", "follow")
-        await asyncio.to_thread(self._ring, "pause")
+        await asyncio.to_thread(self._ring_command, "pause")
         # Let every node receive the pause and finish its current copies.
         await asyncio.sleep(3.0)
         before = await monitor.progress()
@@ -234,19 +234,19 @@ class Rebalance:
         after = await monitor.progress()
         if before is not None and after is not None:
             result.paused_bytes = before.left_bytes - after.left_bytes
-        await asyncio.to_thread(self._ring, "resume")
+        await asyncio.to_thread(self._ring_command, "resume")
 
-    async def _moved(self) -> int:
+    async def _moved_bytes(self) -> int:
         """Return the bytes that all nodes have copied since they started."""
         counts = await asyncio.gather(
             *(asyncio.to_thread(repair_bytes, node) for node in self.cluster.nodes)
         )
         return sum(counts) + sum(self._moved_before.values())
 
-    def _ring(self, *arguments: str) -> None:
+    def _ring_command(self, *arguments: str) -> None:
         self.cluster.nodes[0].command("ring", *arguments)
 
-    def _verify(self, result: Figures, stats: PhaseStats, baseline: PhaseStats) -> None:
+    def _verify(self, result: RingChangeResult, stats: PhaseStats, baseline: PhaseStats) -> None:
         load = self._load
         assert load is not None
         result.operations = stats.operations
@@ -258,7 +258,7 @@ class Rebalance:
             fail(f"{result.moved_share:.3f} times the planned bytes moved")
         if result.eta_error is not None and result.eta_error > ETA_MAX:
             fail(f"the estimated finish time was off by {result.eta_error:.0%}")
-        if stats.attempts_failed or stats.given_up:
+        if stats.attempts_failed or stats.abandoned:
             fail(f"{stats.attempts_failed} requests failed")
         if result.p99_ms > max(P99_FLOOR_MS, P99_MAX * result.p99_quiet_ms):
             fail(f"the 99th percentile went from {result.p99_quiet_ms} to {result.p99_ms} ms")
@@ -279,7 +279,7 @@ def repair_bytes(node: LiveNode) -> int:
     return int(node.metric("noded", "repair_bytes"))
 
 
-def line_of(result: Figures) -> str:
+def format_row(result: RingChangeResult) -> str:
     """Format the measurements as a row of the report table."""
     eta = "-" if result.eta_error is None else f"{result.eta_error:.0%}"
     text = (
@@ -300,7 +300,7 @@ HEADER = (
 )
 
 
-def to_json(results: Sequence[Figures]) -> str:
+def to_json(results: Sequence[RingChangeResult]) -> str:
     """Format all results and the overall outcome as JSON."""
     good = all(result.good for result in results)
     rows: list[Any] = [

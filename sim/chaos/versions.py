@@ -20,13 +20,13 @@ from cli.object_client.clients import XML_NAMESPACE, Failed, Response, S3Client,
 from sim import history as h
 from sim.chaos.workload import SIZES, TIMEOUT_S, Endpoints, log_in
 from sim.history import History, Operation
-from sim.versions import ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT, TAKE
+from sim.versions import BLIND_REMOVE, ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT
 
 CONTAINER = "versions"
 KEYS = 12
-KINDS = (*([h.PUT] * 5), h.DELETE, *([TAKE] * 3), *([h.GET] * 4), *([LIST] * 3))
+KINDS = (*([h.PUT] * 5), h.DELETE, *([BLIND_REMOVE] * 3), *([h.GET] * 4), *([LIST] * 3))
 LOCKED_EVERY = 5
-FINAL_S = 60.0
+FINAL_READ_TIMEOUT_S = 60.0
 RULE = f"""<LifecycleConfiguration><Rule><ID>old</ID><Status>Enabled</Status><Filter/>
 <NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays>
 <NewerNoncurrentVersions>{NEWER_KEPT}</NewerNoncurrentVersions></NoncurrentVersionExpiration></Rule></LifecycleConfiguration>"""
@@ -69,7 +69,7 @@ class LiveVersionClient:
             self._endpoints.swift_auth, self._endpoints.user, self._endpoints.key, resend=False
         )
         loop = asyncio.get_running_loop()
-        async with s3_of(self._endpoints) as s3:
+        async with s3_client(self._endpoints) as s3:
             await log_in(swift)
             while loop.time() < until:
                 await self._step(s3, swift)
@@ -79,7 +79,7 @@ class LiveVersionClient:
         kind = self._random.choice(KINDS)
         key = self._random.choice(KEY_NAMES)
         loop = asyncio.get_running_loop()
-        if kind == TAKE and not self._known(key):
+        if kind == BLIND_REMOVE and not self._known_etags(key):
             kind = LIST
         operation = self._history.call(self._name, kind, key, loop.time())
         try:
@@ -88,7 +88,7 @@ class LiveVersionClient:
         except (Failed, OSError, TimeoutError):
             await asyncio.sleep(0.02)
             return
-        self._note(operation, response, loop.time())
+        self._record_outcome(operation, response, loop.time())
 
     async def _send(self, s3: S3Client, swift: SwiftClient, operation: Operation) -> Response:
         kind, key = operation.kind, operation.key
@@ -99,8 +99,8 @@ class LiveVersionClient:
             return await s3.request("GET", CONTAINER, query={"versions": "", "prefix": key})
         if kind == h.DELETE:
             return await s3.delete(CONTAINER, key)
-        if kind == TAKE:
-            operation.expected = self._random.choice(self._known(key))
+        if kind == BLIND_REMOVE:
+            operation.expected = self._random.choice(self._known_etags(key))
             version = {"versionId": self._ids[key, operation.expected]}
             return await s3.request("DELETE", CONTAINER, key, query=version)
         body = self._body()
@@ -108,9 +108,9 @@ class LiveVersionClient:
         if self._random.randrange(LOCKED_EVERY):
             return await client.put(CONTAINER, key, body)
         operation.expected = LOCKED
-        return await s3.put(CONTAINER, key, body, headers=locked(body))
+        return await s3.put(CONTAINER, key, body, headers=object_lock_headers(body))
 
-    def _known(self, key: str) -> list[str]:
+    def _known_etags(self, key: str) -> list[str]:
         return [etag for name, etag in self._ids if name == key]
 
     def _body(self) -> bytes:
@@ -119,7 +119,7 @@ class LiveVersionClient:
         size = self._random.choice(SIZES)
         return (tag * (size // len(tag) + 1))[:size]
 
-    def _note(self, operation: Operation, response: Response, now: float) -> None:
+    def _record_outcome(self, operation: Operation, response: Response, now: float) -> None:
         """Record a response as the operation's outcome in the history."""
         kind, status = operation.kind, response.status
         if status >= 500:
@@ -129,13 +129,13 @@ class LiveVersionClient:
             if response.fields.get("etag", "").strip('"') != operation.value:
                 self.violations.append(f"{operation.key}: the body does not match its ETag")
         elif kind == LIST and status == 200:
-            rows = listed(response)
+            rows = parse_versions(response)
             operation.value = ",".join(row.etag for row in rows)
             version_ids = {(operation.key, row.etag): row.version_id for row in rows}
             self._ids |= {
                 key: version_id for key, version_id in version_ids.items() if key[1] != MARKER
             }
-        elif kind == TAKE and status == 403:
+        elif kind == BLIND_REMOVE and status == 403:
             operation.finish(now, h.REFUSED)
             return
         elif status not in {200, 201, 204} and (kind, status) != (h.GET, 404):
@@ -146,7 +146,7 @@ class LiveVersionClient:
 KEY_NAMES = tuple(f"name-{number:02}" for number in range(KEYS))
 
 
-def s3_of(endpoints: Endpoints) -> S3Client:
+def s3_client(endpoints: Endpoints) -> S3Client:
     """Return an S3 client that never retries a request."""
     return S3Client(
         endpoints.s3_url,
@@ -163,7 +163,7 @@ def content_md5_header(body: bytes) -> dict[str, str]:
     return {"content-md5": base64.b64encode(digest).decode()}
 
 
-def locked(body: bytes) -> dict[str, str]:
+def object_lock_headers(body: bytes) -> dict[str, str]:
     """Return the headers that lock a version until after the test."""
     until = datetime.now(UTC) + timedelta(days=1)
     return content_md5_header(body) | {
@@ -172,7 +172,7 @@ def locked(body: bytes) -> dict[str, str]:
     }
 
 
-def listed(response: Response) -> list[Row]:
+def parse_versions(response: Response) -> list[Row]:
     """Parse the versions in a listing response, newest first."""
     root = etree.fromstring(response.body, etree.XMLParser(resolve_entities=False))
     rows = []
@@ -193,7 +193,7 @@ async def create_bucket(endpoints: Endpoints, history: History) -> None:
     """
     loop = asyncio.get_running_loop()
     operations = [history.call("start", ENABLE, key, loop.time()) for key in KEY_NAMES]
-    async with s3_of(endpoints) as s3:
+    async with s3_client(endpoints) as s3:
         lock = {"x-amz-bucket-object-lock-enabled": "true"}
         (await s3.request("PUT", CONTAINER, headers=lock)).expect()
         rule = RULE.encode()
@@ -211,18 +211,18 @@ async def verify_final_state(endpoints: Endpoints, history: History) -> list[str
     """List and read all versions after healing, and return the violations."""
     loop = asyncio.get_running_loop()
     violations = []
-    async with s3_of(endpoints) as s3:
+    async with s3_client(endpoints) as s3:
         for key in KEY_NAMES:
             operation = history.call("end", LIST, key, loop.time())
             listing = {"versions": "", "prefix": key}
-            rows = listed(await _get_with_retries(s3, key, listing))
+            rows = parse_versions(await _get_with_retries(s3, key, listing))
             operation.value = ",".join(row.etag for row in rows)
             operation.finish(loop.time(), h.OK)
             read = {
                 row: await _get_with_retries(s3, key, {"versionId": row.version_id}) for row in rows
             }
             # The lifecycle rule may have expired versions in the meantime.
-            remaining = listed(await _get_with_retries(s3, key, listing))
+            remaining = parse_versions(await _get_with_retries(s3, key, listing))
             for row in remaining:
                 etag = hashlib.md5(read[row].body, usedforsecurity=False).hexdigest()
                 if row.etag not in {MARKER, etag}:
@@ -233,7 +233,7 @@ async def verify_final_state(endpoints: Endpoints, history: History) -> list[str
 async def _get_with_retries(s3: S3Client, key: str, query: dict[str, str]) -> Response:
     """Retry a GET until it gets a response. Raises Failed after a minute without one."""
     loop = asyncio.get_running_loop()
-    until = loop.time() + FINAL_S
+    until = loop.time() + FINAL_READ_TIMEOUT_S
     name = "" if "versions" in query else key
     while True:
         try:

@@ -66,7 +66,7 @@ class LiveClient:
         self._name = f"c{number}"
         self._keys = [f"{prefix}name-{key}" for key in range(keys)]
         self._random = random.Random(f"{seed}/{prefix}{number}")
-        self._seen = last_etags
+        self._last_etags = last_etags
         self._pause_s = pause_s
         self._count = 0
         self.violations: list[str] = []
@@ -90,14 +90,14 @@ class LiveClient:
         key = self._random.choice(self._keys)
         loop = asyncio.get_running_loop()
         operation = self._history.call(self._name, kind, key, loop.time())
-        operation.expected = self._seen.get(key) or "0" * 32
+        operation.expected = self._last_etags.get(key) or "0" * 32
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 response = await self._send(s3, swift, operation)
         except (Failed, OSError, TimeoutError):
             await asyncio.sleep(0.02)
             return
-        self._note(operation, response, loop.time())
+        self._record_outcome(operation, response, loop.time())
 
     async def _send(self, s3: S3Client, swift: SwiftClient, operation: Operation) -> Response:
         kind, key = operation.kind, operation.key
@@ -124,7 +124,7 @@ class LiveClient:
         size = self._random.choice(SIZES)
         return (tag * (size // len(tag) + 1))[:size]
 
-    def _note(self, operation: Operation, response: Response, now: float) -> None:
+    def _record_outcome(self, operation: Operation, response: Response, now: float) -> None:
         """Record a response as the operation's outcome in the history."""
         kind, key = operation.kind, operation.key
         if kind == h.GET:
@@ -134,13 +134,13 @@ class LiveClient:
                     self.violations.append(f"{key}: the body does not match its ETag")
             elif response.status != 404:
                 return
-            self._seen[key] = operation.value
+            self._last_etags[key] = operation.value
             operation.finish(now, h.OK)
         elif response.status in {200, 201, 204}:
-            self._seen[key] = operation.value
+            self._last_etags[key] = operation.value
             operation.finish(now, h.OK)
         elif response.status in {404, 412}:
-            self._seen.pop(key, None)
+            self._last_etags.pop(key, None)
             operation.finish(now, h.REFUSED)
         elif response.status < 500:
             self.violations.append(f"{kind} of {key}: unexpected status {response.status}")

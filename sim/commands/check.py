@@ -102,7 +102,7 @@ def linear(
         raise click.UsageError("a network partition requires several nodes: use --nodes 3")
     with tempfile.TemporaryDirectory(prefix="ringstack-check-") as directory:
         if nodes:
-            outcome = on_nodes(Path(directory), nodes, options)
+            outcome = run_on_nodes(Path(directory), nodes, options)
         else:
             outcome = run_on_single_node(Path(directory), options)
     sys.exit(report(*outcome, as_json=as_json))
@@ -148,7 +148,7 @@ def run_on_single_node(directory: Path, options: LinearizabilityOptions) -> Outc
         supervisor.wait()
 
 
-def on_nodes(directory: Path, count: int, options: LinearizabilityOptions) -> Outcome:
+def run_on_nodes(directory: Path, count: int, options: LinearizabilityOptions) -> Outcome:
     """Run the test against several nodes, each in its own network namespace."""
     with live_cluster(count, min(3, count), keep=False, quiet=True, directory=directory) as (
         cluster,
@@ -159,7 +159,7 @@ def on_nodes(directory: Path, count: int, options: LinearizabilityOptions) -> Ou
                 [node.endpoints() for node in cluster.nodes],
                 [node.installation for node in cluster.nodes],
                 options,
-                partition=cluster.any_partition,
+                partition=cluster.random_partition,
             )
         )
 
@@ -227,7 +227,7 @@ def durable(
     faults = [fault for fault in FAULTS if fault.kind in nemesis]
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
         say(durability.HEADER)
-        results = asyncio.run(durability.Check(cluster, options, say).run(faults))
+        results = asyncio.run(durability.DurabilityCheck(cluster, options, say).run(faults))
     finish([result.good for result in results], durability.to_json(results) if as_json else "")
 
 
@@ -279,7 +279,7 @@ def rebalance(
     options = Options(objects, seed, hold_s=hold_s, whole_s=whole_s, rate=rate)
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
         say(live_rebalance.HEADER)
-        results = asyncio.run(live_rebalance.Rebalance(cluster, options, say).run(joiners))
+        results = asyncio.run(live_rebalance.RebalanceCheck(cluster, options, say).run(joiners))
     finish([result.good for result in results], live_rebalance.to_json(results) if as_json else "")
 
 
@@ -383,7 +383,7 @@ async def run_clients(
     violations = [text for worker in workers for text in worker.violations]
     violations += [text for version_client in version_clients for text in version_client.violations]
     violations += await live_versions.verify_final_state(endpoints[0], version_history)
-    return history, version_history, violations, faults.done
+    return history, version_history, violations, faults.fault_counts
 
 
 async def create_test_container(endpoints: Endpoints) -> None:
@@ -397,7 +397,12 @@ async def create_test_container(endpoints: Endpoints) -> None:
 
 
 def report(
-    history: History, version_history: History, violations: list[str], faults: dict[str, int], *, as_json: bool
+    history: History,
+    version_history: History,
+    violations: list[str],
+    faults: dict[str, int],
+    *,
+    as_json: bool,
 ) -> int:
     """Check the histories, print the summary and result, and return the exit status."""
     began = time.monotonic()

@@ -35,9 +35,9 @@ from sim.chaos.nemesis import KILL, PAUSE, LiveNemesis
 if TYPE_CHECKING:
     from sim.chaos.control_plane import LiveDriver
 
-REST_S = 30.0  # Time allowed for all operations to finish after the faults stop.
-AHEAD_S = 60.0
-FROZEN_S = 60.0  # Maximum pause of the second API process. The average is half of this.
+CONVERGE_MAX_S = 30.0  # Time allowed for all operations to finish after the faults stop.
+CLOCK_SKEW_S = 60.0
+PAUSE_MAX_S = 60.0  # Maximum pause of the second API process. The average is half of this.
 HOSTS = 2
 
 
@@ -106,7 +106,7 @@ def plane(
     directory = Path(tempfile.mkdtemp(prefix="ringstack-check-"))
     options = Options(users, minutes, every_s, seed)
     try:
-        with running(directory, database) as clouds:
+        with running_cloud(directory, database) as clouds:
             result = asyncio.run(run_test(clouds, options, logged=logged))
     finally:
         if keep:
@@ -133,7 +133,7 @@ def show(result: PlaneResult) -> None:
 
 
 @contextlib.contextmanager
-def running(directory: Path, database: str) -> Iterator[list[Installation]]:
+def running_cloud(directory: Path, database: str) -> Iterator[list[Installation]]:
     """Start a cloud with in-memory hosts and yield its installations.
 
     With an external database, a second API process runs from a second directory.
@@ -154,17 +154,17 @@ def running(directory: Path, database: str) -> Iterator[list[Installation]]:
         supervisor = start(first, detach=False)
         stack.callback(supervisor.wait)
         stack.callback(supervisor.terminate)
-        stack.enter_context(process("computed.fakehost", first, "--count", str(HOSTS)))
+        stack.enter_context(run_module("computed.fakehost", first, "--count", str(HOSTS)))
         if database:
             clouds.append(second_api_dir(first, directory / "second"))
             faults = directory / "faults.json"
-            faults.write_bytes(msgspec.json.encode(FaultConfig(clock_skew_s=AHEAD_S)))
-            stack.enter_context(process("apid.main", clouds[1], faults=faults))
+            faults.write_bytes(msgspec.json.encode(FaultConfig(clock_skew_s=CLOCK_SKEW_S)))
+            stack.enter_context(run_module("apid.main", clouds[1], faults=faults))
         yield clouds
 
 
 @contextlib.contextmanager
-def process(
+def run_module(
     module: str, installation: Installation, *arguments: str, faults: Path | None = None
 ) -> Iterator[int]:
     """Run a Ringstack module without a supervisor, and yield its PID once it is ready."""
@@ -173,7 +173,12 @@ def process(
     with (installation.logs / f"{module}.log").open("ab") as log:
         child = subprocess.Popen(
             [sys.executable, "-m", module, "--data", str(installation.data), *arguments],
-            env={**os.environ, **extra_env, "RINGSTACK_READY_FD": str(writer), PARENT: str(os.getpid())},
+            env={
+                **os.environ,
+                **extra_env,
+                "RINGSTACK_READY_FD": str(writer),
+                PARENT: str(os.getpid()),
+            },
             pass_fds=(writer,),
             stdin=subprocess.DEVNULL,
             stdout=log,
@@ -211,7 +216,7 @@ def second_api_dir(first: Installation, data: Path) -> Installation:
 
 async def run_test(clouds: list[Installation], options: Options, *, logged: bool) -> PlaneResult:
     """Set up the cloud, run the workload under faults and check the final state."""
-    from sim.chaos.control_plane import KEPT, EventLog, LiveCloudUnderTest, LiveDriver
+    from sim.chaos.control_plane import DURABILITY_RULES, EventLog, LiveCloudUnderTest, LiveDriver
 
     def say(line: str) -> None:
         if logged:
@@ -227,14 +232,18 @@ async def run_test(clouds: list[Installation], options: Options, *, logged: bool
         await driver.create_initial_resources()
         faults = await run_with_faults(clouds, driver, options)
         converge_s, stuck = await driver.wait_until_idle()
-        violations = [f"stuck: {operation}" for operation in stuck] + await driver.checker.check(KEPT)
-        if converge_s > REST_S:
+        violations = [f"stuck: {operation}" for operation in stuck] + await driver.checker.check(
+            DURABILITY_RULES
+        )
+        if converge_s > CONVERGE_MAX_S:
             violations.append(f"the cloud took {converge_s:.0f} s to converge")
-        violations += await differences(first)
-        violations += await driver.clear() + await differences(first)
+        violations += await find_differences(first)
+        violations += await driver.delete_everything() + await find_differences(first)
     finally:
         await database.close()
-    return PlaneResult(event_log.violations + violations, dict(driver.ledger.answers), faults, converge_s)
+    return PlaneResult(
+        event_log.violations + violations, dict(driver.ledger.status_counts), faults, converge_s
+    )
 
 
 async def run_with_faults(
@@ -256,19 +265,24 @@ async def run_with_faults(
     nemeses = [LiveNemesis(daemons, (KILL, PAUSE), options.seed, every_s=options.every_s)]
     if len(clouds) > 1:
         nemeses.append(
-            LiveNemesis(second, (PAUSE,), options.seed, every_s=options.every_s, pause_s=FROZEN_S)
+            LiveNemesis(
+                second, (PAUSE,), options.seed, every_s=options.every_s, pause_s=PAUSE_MAX_S
+            )
         )
     tasks = [asyncio.create_task(nemesis.run()) for nemesis in nemeses if options.every_s]
     try:
-        await driver.work(options.users, options.minutes * 60)
+        await driver.run_users(options.users, options.minutes * 60)
     finally:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    return {kind: sum(nemesis.done.get(kind, 0) for nemesis in nemeses) for kind in (KILL, PAUSE)}
+    return {
+        kind: sum(nemesis.fault_counts.get(kind, 0) for nemesis in nemeses)
+        for kind in (KILL, PAUSE)
+    }
 
 
-async def differences(installation: Installation) -> list[str]:
+async def find_differences(installation: Installation) -> list[str]:
     """Return the findings and notes of `ringstack check cloud`."""
     result, persistent, _ = await check_twice(installation, quiet=True)
     return [f"{difference.code}: {difference.text}" for difference in persistent] + [

@@ -104,7 +104,7 @@ def run_seeds(first: int, count: int, broken: frozenset[str], *, as_json: bool) 
     began = time.monotonic()
     failed: list[Outcome] = []
     done = operations = 0
-    for outcome in outcomes(first, count, broken):
+    for outcome in run_in_pool(first, count, broken):
         done += 1
         operations += outcome.operations
         if outcome.problem:
@@ -137,13 +137,15 @@ def run_quietly(seed: int, broken: frozenset[str]) -> Outcome:
     return run_seed(seed, broken=broken)
 
 
-def outcomes(first: int, count: int, broken: frozenset[str]) -> Generator[Outcome, None, None]:
+def run_in_pool(first: int, count: int, broken: frozenset[str]) -> Generator[Outcome, None, None]:
     """Run seeds in a process pool and yield their outcomes in seed order.
 
     The workers ignore Ctrl-C. This process handles it and kills them.
     """
     ignore_sigint = (signal.SIGINT, signal.SIG_IGN)
-    with ProcessPoolExecutor(os.cpu_count(), initializer=signal.signal, initargs=ignore_sigint) as pool:
+    with ProcessPoolExecutor(
+        os.cpu_count(), initializer=signal.signal, initargs=ignore_sigint
+    ) as pool:
         try:
             futures = deque(
                 pool.submit(run_quietly, seed, broken) for seed in range(first, first + count)

@@ -56,7 +56,9 @@ def run_and_report(runner: Runner, scenarios: list[Scenario], *, as_json: bool) 
     if not as_json and len(scenarios) > 1:
         seconds = time.monotonic() - began
         click.echo(f"{len(scenarios)} scenarios, {status_counts.total()} requests, {seconds:.0f} s")
-        click.echo(f"{failed_count} violated an invariant" if failed_count else "all invariants held")
+        click.echo(
+            f"{failed_count} violated an invariant" if failed_count else "all invariants held"
+        )
     return bool(failed_count)
 
 

@@ -14,7 +14,7 @@ import sqlalchemy as sa
 
 from core.sql import sqlite
 
-BUSY_S = 10.0
+BUSY_TIMEOUT_S = 10.0
 CHUNK_ROWS = 64
 
 Commit = Callable[[Callable[[], Any]], Awaitable[Any]]
@@ -41,7 +41,7 @@ class Connection(sqlite.Connection):
         self._tx = _InlineQueue()  # type: ignore[assignment]
         self._commit = commit
         self._random = random
-        self._patient = True
+        self._has_busy_timeout = True
 
     def __await__(self) -> Generator[Any, None, Connection]:
         return self._open().__await__()
@@ -68,11 +68,11 @@ class Connection(sqlite.Connection):
 
     async def _begin(self, begin: Callable[[], Any]) -> Any:
         """Begin a write transaction, waiting up to the production busy timeout."""
-        if self._patient:
+        if self._has_busy_timeout:
             self._conn.execute("PRAGMA busy_timeout=0")
-            self._patient = False
+            self._has_busy_timeout = False
         loop = asyncio.get_running_loop()
-        deadline = loop.time() + BUSY_S
+        deadline = loop.time() + BUSY_TIMEOUT_S
         while True:
             try:
                 return begin()

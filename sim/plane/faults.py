@@ -56,5 +56,7 @@ def swarm(rng: random.Random) -> Faults:
 def describe(faults: Faults) -> str:
     """Format the enabled faults as readable text."""
     settings = {**faults._asdict(), **faults.network._asdict()}
-    enabled = (f"{name} {value:.3g}" for name, value in settings.items() if name != "network" and value)
+    enabled = (
+        f"{name} {value:.3g}" for name, value in settings.items() if name != "network" and value
+    )
     return ", ".join(enabled)

@@ -18,7 +18,7 @@ from sim.plane.ledger import MARK_BLOCK, Ledger
 from sim.plane.site import SimCloud
 from volume.contract import Fenced
 
-SEEN = {
+OBSERVED_TABLES = {
     **facts.OBSERVED,
     "mark": "id, mark",  # Contents of the block that guests write.
     "fenced": "id",  # Attachments that cannot write.
@@ -29,7 +29,7 @@ SEEN = {
     "there": "id",
     "written": "volume_id, mark",
 }
-THERE = """
+EXISTING_IDS_QUERY = """
     SELECT id FROM block_volume UNION ALL SELECT id FROM block_snapshot UNION ALL SELECT id
     FROM block_backup
     UNION ALL SELECT id FROM compute_server WHERE deleted_us = 0 UNION ALL SELECT id
@@ -45,7 +45,7 @@ class InvariantChecker:
         self._cloud, self._ledger = cloud, ledger
         self._db = sqlite3.connect(cloud.data / "cloud.db")
         self._db.execute("ATTACH ':memory:' AS seen")
-        for table, columns in SEEN.items():
+        for table, columns in OBSERVED_TABLES.items():
             self._db.execute(f"CREATE TABLE seen.{table} ({columns})")
         compare.add_views(self._db, rules.VIEWS)
 
@@ -73,7 +73,7 @@ class InvariantChecker:
             for difference in compare.differences(self._db, RULES)
         ]
 
-    def left(self) -> list[str]:
+    def leftovers(self) -> list[str]:
         """Return the leftovers that remain after everything was deleted."""
         tables = {f"left in {table}": f"SELECT id FROM {table}" for table in rules.EMPTY_TABLES}  # noqa: S608
         return self.check({**tables, **rules.EMPTY})
@@ -93,9 +93,9 @@ class InvariantChecker:
         """Copy the state of hosts, storage and users into the `seen` tables."""
         for table, table_rows in (await self._observed_rows()).items():
             self._db.execute(f"DELETE FROM seen.{table}")  # noqa: S608 - our own names
-            compare.fill(self._db, f"seen.{table}", table_rows)
+            compare.insert_rows(self._db, f"seen.{table}", table_rows)
         self._db.execute("DELETE FROM seen.there")
-        self._db.execute(f"INSERT INTO seen.there {THERE}")
+        self._db.execute(f"INSERT INTO seen.there {EXISTING_IDS_QUERY}")
         self._db.commit()
 
     async def _observed_rows(self) -> dict[str, Iterable[tuple[object, ...]]]:
@@ -136,7 +136,9 @@ class InvariantChecker:
                 for export in exports
             ],
             "object": [("/".join(name),) for name in cloud.chunks.objects],
-            "file": [(str(path),) for path in (cloud.data / "scratch").rglob("*") if path.is_file()],
+            "file": [
+                (str(path),) for path in (cloud.data / "scratch").rglob("*") if path.is_file()
+            ],
             "made": [
                 (kind, name, ledger.may_be_deleted(name))
                 for kind, names in ledger.created.items()

@@ -17,19 +17,19 @@ class Ledger:
         # Delete requests per resource that were not rejected.
         self.deleting: Counter[str] = Counter()
         self.deleted: set[str] = set()  # Resources whose deletion was acknowledged.
-        self.offered: set[str] = (
+        self.provisional_images: set[str] = (
             set()
         )  # Images that the service may delete if their creation fails.
         # Volume -> servers whose deletion may also delete it.
         self.deleted_with: dict[str, set[str]] = {}
         self.written: dict[str, bytes] = {}  # Volume -> the last data that a guest wrote.
         # Response counts by status. 0 means no response.
-        self.answers: Counter[int] = Counter()
+        self.status_counts: Counter[int] = Counter()
 
     def may_be_deleted(self, name: str) -> bool:
         """Return True if a resource may be deleted, directly or along with its server."""
         servers = self.deleted_with.get(name, ())
-        return name in self.offered or any(
+        return name in self.provisional_images or any(
             self.deleting[resource_id] for resource_id in (name, *servers)
         )
 

@@ -33,14 +33,14 @@ def _run(handle: Any) -> None:
         deferred.append(handle)
 
 
-class _Soon(asyncio.Handle):
+class _ProcessHandle(asyncio.Handle):
     """Callback handle that belongs to a process."""
 
     __slots__ = ()
     _run = _run
 
 
-class _Later(asyncio.TimerHandle):
+class _ProcessTimerHandle(asyncio.TimerHandle):
     """Timer handle that belongs to a process."""
 
     __slots__ = ()
@@ -66,7 +66,7 @@ class ProcessLoop(SimLoop):
         context: contextvars.Context | None = None,
     ) -> asyncio.Handle:
         """Schedule a callback as asyncio does, but with a process-aware handle."""
-        handle = _Soon(callback, args, self, context)
+        handle = _ProcessHandle(callback, args, self, context)
         self._ready.append(handle)
         return handle
 
@@ -78,7 +78,7 @@ class ProcessLoop(SimLoop):
         context: contextvars.Context | None = None,
     ) -> asyncio.TimerHandle:
         """Schedule a timer as asyncio does, but with a process-aware handle."""
-        timer = _Later(when, callback, args, self, context)
+        timer = _ProcessTimerHandle(when, callback, args, self, context)
         heapq.heappush(self._scheduled, timer)
         timer._scheduled = True  # type: ignore[attr-defined]
         return timer

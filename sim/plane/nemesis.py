@@ -29,7 +29,7 @@ class Nemesis:
         kinds = (
             (faults.kill_every_s, self._kill),
             (faults.freeze_every_s, self._freeze),
-            (faults.clock_every_s, self._set_clock),
+            (faults.clock_every_s, self._step_clock),
         )
         self._tasks = [asyncio.ensure_future(self._supervise())]
         self._tasks += [asyncio.ensure_future(self._repeat(*kind)) for kind in kinds if kind[0]]
@@ -39,11 +39,11 @@ class Nemesis:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._world.deaths.clear()
+        self._world.scheduled_kills.clear()
         for process in list(self._world.loop.frozen):
             self._world.loop.thaw(process)
         self._world.set_faults(Faults())
-        self._revive()
+        self._restart_dead()
         self._tasks = [asyncio.ensure_future(self._supervise())]
 
     async def _repeat(self, interval_s: float, inject: Callable[[], None]) -> None:
@@ -60,7 +60,9 @@ class Nemesis:
             world.kill(process)
         else:
             commit = world.commits[process] + self._rng.randint(1, COMMITS_AHEAD)
-            world.deaths[process] = ScheduledKill(commit, kept=self._rng.random() < 0.5)
+            world.scheduled_kills[process] = ScheduledKill(
+                commit, after_commit=self._rng.random() < 0.5
+            )
 
     def _freeze(self) -> None:
         cloud, loop = self._cloud, self._world.loop
@@ -71,7 +73,7 @@ class Nemesis:
             loop.freeze(process)
             loop.call_later(seconds, loop.thaw, process)
 
-    def _set_clock(self) -> None:
+    def _step_clock(self) -> None:
         machine, step_s = self._rng.choice(self._cloud.nodes), self._rng.choice(CLOCK_STEPS_S)
         self._world.note("clock", machine, step_s)
         self._cloud.envs[machine].skew_us += step_s * 1_000_000
@@ -79,9 +81,9 @@ class Nemesis:
     async def _supervise(self) -> None:
         while True:
             await asyncio.sleep(0.3 + 2 * self._rng.random())
-            self._revive()
+            self._restart_dead()
 
-    def _revive(self) -> None:
+    def _restart_dead(self) -> None:
         for machine, process in list(self._cloud.running.items()):
             if process in self._world.loop.dead:
                 self.kills += 1

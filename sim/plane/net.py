@@ -27,17 +27,17 @@ class ProcessNet(Net):
 class Stream(SimTransport):
     """One end of a connection, with kernel-like buffering and close behaviour."""
 
-    _ending = False
+    _closing = False
 
     def close(self) -> None:
         """Close the connection after the written data has been delivered."""
         if self._queue and not self._closed:
-            self._ending = True
+            self._closing = True
         else:
             self.abort()
 
     def is_closing(self) -> bool:
-        return self._closed or self._ending
+        return self._closed or self._closing
 
     def can_write_eof(self) -> bool:
         """Return False, because half-closed connections are not supported."""
@@ -64,5 +64,5 @@ class Stream(SimTransport):
 
     def _arrive(self) -> None:
         super()._deliver()
-        if self._ending and not self._queue:
+        if self._closing and not self._queue:
             self.abort()

@@ -21,7 +21,7 @@ from volume.contract import Disk
 from volume.memory import MemoryVolumes
 
 
-class Unreliable:
+class UnreliableProxy:
     """Proxy that makes calls slow, fails them or loses their responses.
 
     A `daemon` completes a call even if the caller has died or stopped waiting. Volumes are not a
@@ -33,7 +33,7 @@ class Unreliable:
         self, world: World, inner: Any, name: str, *, told: frozenset[str], daemon: bool = True
     ) -> None:
         self._world, self._inner, self._name, self._daemon = world, inner, name, daemon
-        self._inject_faults = told  # Method names whose calls are recorded in the trace.
+        self._traced_methods = told  # Method names whose calls are recorded in the trace.
 
     def __getattr__(self, method_name: str) -> Any:
         attribute = getattr(self._inner, method_name)
@@ -51,7 +51,7 @@ class Unreliable:
             async def work() -> Any:
                 await world.pause(f"{self._name} {method_name}")
                 result = await attribute(*args, **options)
-                if method_name in self._inject_faults:
+                if method_name in self._traced_methods:
                     world.note(self._name, method_name, *(str(argument)[:80] for argument in args))
                 return result
 
@@ -76,7 +76,7 @@ class Export:
     attachments: set[str] = field(default_factory=set)
 
 
-class Exports:
+class FakeExports:
     """Fake `blockd.contract.Exports` for all nodes, which survives API crashes.
 
     `clients` returns the number of guests that use an attachment.
@@ -145,7 +145,7 @@ class Exports:
         ]
 
 
-class Nodes:
+class FakeNodes:
     """Fake `blockd.contract.Nodes` with one block daemon that serves every host."""
 
     def __init__(self, exports: Any) -> None:
@@ -163,7 +163,7 @@ class Nodes:
         return self._exports
 
 
-class Chunks:
+class FakeChunks:
     """Fake `blockd.contract.Chunks` backed by a dictionary."""
 
     def __init__(self) -> None:
@@ -188,8 +188,8 @@ class Chunks:
         self.objects.pop((container, name), None)
 
 
-class Agents:
-    """Fake `computed.remote.Daemons`, which the simulation never needs to call."""
+class FakeAgents:
+    """Fake `computed.remote.HostAgents`, which the simulation never needs to call."""
 
     async def log(self, host: str, server_id: str) -> bytes:
         raise Unavailable("NoAgent", f"{host} returns no data for {server_id}")

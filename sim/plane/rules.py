@@ -6,7 +6,7 @@ Each returned row describes a violation.
 data that only the simulator and its users have. The queries use the service tables and the `seen`
 tables (`sim.plane.judge`), which hold the state of hosts, storage and users.
 
-`ALWAYS` applies at every moment. `STUCK` and `RESTING` apply once no operation is in progress.
+`ALWAYS` applies at every moment. `STUCK` and `WHEN_IDLE` apply once no operation is in progress.
 `EMPTY` applies after everything was deleted.
 """
 
@@ -56,7 +56,7 @@ ALWAYS: Mapping[str, str] = {
         SELECT id FROM image_image WHERE status NOT IN ('deleted', 'pending_delete'))""",
 }
 
-MOVING: Mapping[str, str] = {
+IN_PROGRESS: Mapping[str, str] = {
     "work": "SELECT kind || ' of ' || subject_id || ' ' || attempts FROM work",
     "a machine without a server": """
         SELECT server_id || ' on ' || host FROM seen.machine
@@ -69,7 +69,7 @@ MOVING: Mapping[str, str] = {
 }
 
 STUCK: Mapping[str, str] = {
-    **MOVING,
+    **IN_PROGRESS,
     "volume": """
         SELECT id || ' ' || status FROM block_volume WHERE status LIKE '%ing'
         AND status NOT LIKE 'error%'""",
@@ -88,7 +88,7 @@ STUCK: Mapping[str, str] = {
         ('active', 'deactivated') AND NOT (status = 'queued' AND name = 'uploaded')""",
 }
 
-RESTING: Mapping[str, str] = {
+WHEN_IDLE: Mapping[str, str] = {
     "lost": """
         SELECT kind || ' ' || id || ' is gone, and nobody deleted it' FROM seen.made
         WHERE NOT may_go AND id NOT IN (SELECT id FROM seen.there)""",
@@ -133,7 +133,7 @@ EMPTY: Mapping[str, str] = {
 }
 
 # Pending transfers, which block the deletion of their volumes.
-OFFERS = "SELECT id FROM block_transfer WHERE NOT accepted"
+PENDING_TRANSFERS = "SELECT id FROM block_transfer WHERE NOT accepted"
 # Remaining resources to delete, by kind. Resources from the initial setup stay.
 TO_DELETE: Mapping[str, str] = {
     "server": "SELECT id FROM server",

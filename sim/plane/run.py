@@ -27,16 +27,16 @@ from sim.loop import NODE
 from sim.plane.faults import Faults, describe, swarm
 from sim.plane.loop import ProcessLoop
 from sim.plane.site import SimCloud
-from sim.plane.stage import Stage, create_initial_resources
+from sim.plane.stage import Simulation, create_initial_resources
 from sim.plane.stories import STORIES
 from sim.plane.world import World
 
-MEMORY = Path("/dev/shm")  # noqa: S108 - a private subdirectory on tmpfs avoids disk waits
+TMPFS = Path("/dev/shm")  # noqa: S108 - a private subdirectory on tmpfs avoids disk waits
 NAME = "ringstack-sim"
 PROJECTS = ("demo", "demo", "demo", "other")
 STEPS = 20
 
-Script = Callable[[Stage], Awaitable[None]]
+Script = Callable[[Simulation], Awaitable[None]]
 
 
 class Outcome(msgspec.Struct):
@@ -89,7 +89,7 @@ class LogCapture(logging.Handler):
             )
 
 
-async def _begin(simulation: Stage) -> None:
+async def _initialize(simulation: Simulation) -> None:
     await simulation.start()
     await create_initial_resources(simulation.caller("admin"), sorted(set(PROJECTS)))
     await asyncio.sleep(3)
@@ -102,17 +102,17 @@ class Runner:
     """
 
     def __init__(self, nodes: int = 1) -> None:
-        for stale in MEMORY.glob(f"{NAME}-*"):  # Remove directories left by killed runners.
+        for stale in TMPFS.glob(f"{NAME}-*"):  # Remove directories left by killed runners.
             if not Path("/proc", stale.name.removeprefix(f"{NAME}-").partition("-")[0]).exists():
                 shutil.rmtree(stale, ignore_errors=True)
-        self._data = MEMORY / f"{NAME}-{os.getpid()}-{nodes}"
+        self._data = TMPFS / f"{NAME}-{os.getpid()}-{nodes}"
         shutil.rmtree(self._data, ignore_errors=True)
         self._data.mkdir()
         loop = ProcessLoop()
         asyncio.set_event_loop(loop)
         self._cloud = SimCloud(World(loop, random.Random(0), Faults()), self._data, nodes=nodes)
-        simulation = Stage(self._cloud, random.Random(0))
-        loop.run_until_complete(_begin(simulation))
+        simulation = Simulation(self._cloud, random.Random(0))
+        loop.run_until_complete(_initialize(simulation))
         simulation.checker.close()
         for process in self._cloud.running.values():
             self._cloud.world.kill(process)
@@ -127,13 +127,13 @@ class Runner:
         """Yield each scenario's outcome in order, running `concurrency` concurrently."""
         running: deque[tuple[int, int]] = deque()
         for scenario in scenarios:
-            running.append(self._begin(scenario))
+            running.append(self._fork_scenario(scenario))
             if len(running) == concurrency:
-                yield _end(*running.popleft())
+                yield _collect_outcome(*running.popleft())
         while running:
-            yield _end(*running.popleft())
+            yield _collect_outcome(*running.popleft())
 
-    def _begin(self, scenario: Scenario) -> tuple[int, int]:
+    def _fork_scenario(self, scenario: Scenario) -> tuple[int, int]:
         """Fork a child to run a scenario and return its PID and result pipe."""
         reader, writer = os.pipe()
         child = os.fork()
@@ -151,7 +151,7 @@ class Runner:
         try:
             shutil.copytree(self._data, data)
             self._cloud.data = data
-            outcome = perform(self._cloud, scenario)
+            outcome = run_scenario(self._cloud, scenario)
         except BaseException:
             outcome = Outcome(scenario.name, ["the simulator failed: " + traceback.format_exc()])
         with os.fdopen(writer, "wb") as out:
@@ -159,7 +159,7 @@ class Runner:
         shutil.rmtree(data, ignore_errors=True)
 
 
-def _end(child: int, reader: int) -> Outcome:
+def _collect_outcome(child: int, reader: int) -> Outcome:
     with os.fdopen(reader, "rb") as pipe:
         output = pipe.read()
     _, status = os.waitpid(child, 0)
@@ -168,18 +168,18 @@ def _end(child: int, reader: int) -> Outcome:
     return msgspec.json.decode(output, type=Outcome)
 
 
-def perform(cloud: SimCloud, scenario: Scenario) -> Outcome:
+def run_scenario(cloud: SimCloud, scenario: Scenario) -> Outcome:
     """Run a scenario and return its outcome."""
     world, rng = cloud.world, random.Random(scenario.seed)
     faults = Faults() if scenario.calm or scenario.story else swarm(rng)
     world.set_faults(Faults())
     world.rng.seed(rng.getrandbits(64))
     for env in cloud.envs.values():
-        env.begin(rng.getrandbits(64), scenario.broken)
+        env.reset(rng.getrandbits(64), scenario.broken)
     world.log = [] if scenario.log else None
     logging.getLogger().handlers[:] = [LogCapture(world)]
     logging.getLogger("ringstack").setLevel(logging.INFO if scenario.log else logging.WARNING)
-    simulation = Stage(cloud, rng)
+    simulation = Simulation(cloud, rng)
     began = time.process_time()
     script = STORIES[scenario.story] if scenario.story else partial(run_random_users, faults=faults)
     violations = world.loop.run_until_complete(simulation.run_script(script))
@@ -187,7 +187,7 @@ def perform(cloud: SimCloud, scenario: Scenario) -> Outcome:
         scenario.name,
         violations,
         simulation.checker.digest(world.trace),
-        dict(simulation.ledger.answers),
+        dict(simulation.ledger.status_counts),
         simulation.nemesis.kills,
         world.loop.now - 1000,
         time.process_time() - began,
@@ -196,13 +196,17 @@ def perform(cloud: SimCloud, scenario: Scenario) -> Outcome:
     )
 
 
-async def run_random_users(simulation: Stage, faults: Faults) -> None:
+async def run_random_users(simulation: Simulation, faults: Faults) -> None:
     """Run random users concurrently while the nemesis injects faults."""
     simulation.cloud.world.set_faults(faults)
     simulation.nemesis.start()
     loop = simulation.cloud.world.loop
-    starters = [partial(loop.create_task, simulation.user(project).work(STEPS)) for project in PROJECTS]
-    await asyncio.gather(*(loop.run_as(f"user{index}", begin) for index, begin in enumerate(starters)))
+    starters = [
+        partial(loop.create_task, simulation.user(project).run(STEPS)) for project in PROJECTS
+    ]
+    await asyncio.gather(
+        *(loop.run_as(f"user{index}", begin) for index, begin in enumerate(starters))
+    )
 
 
 def main() -> None:

@@ -13,17 +13,17 @@ from sim.plane.nemesis import Nemesis
 from sim.plane.site import SimCloud
 from sim.plane.users import OCTETS, Caller, InitialState, User
 
-LOOK_S = 3.0
-LATE_S = 60.0  # Maximum delay before a host receives a change.
-REST_S = 650.0  # Longer than the deadline of most jobs.
+POLL_INTERVAL_S = 3.0
+HOST_DELAY_MAX_S = 60.0  # Maximum delay before a host receives a change.
+IDLE_TIMEOUT_S = 650.0  # Longer than the deadline of most jobs.
 # Consecutive idle polls needed when nothing is stuck, and when something is.
-CALM_LOOKS, STILL_LOOKS = 2, 12
-LATER_US = 25 * 3600 * 1_000_000  # All deferred jobs are due after this time.
+IDLE_POLLS, STUCK_POLLS = 2, 12
+DEFERRED_JOBS_DUE_US = 25 * 3600 * 1_000_000  # All deferred jobs are due after this time.
 QUOTAS = {"volume": ("volumes", "snapshots", "backups"), "compute": ("instances", "cores")}
-ORDER = ("server", "floatingip", "port", "backup", "snapshot", "volume", "image")
+DELETE_ORDER = ("server", "floatingip", "port", "backup", "snapshot", "volume", "image")
 
 
-class Stage:
+class Simulation:
     """Cloud, ledger and invariant checker of one simulation run."""
 
     def __init__(self, cloud: SimCloud, rng: random.Random) -> None:
@@ -34,13 +34,13 @@ class Stage:
 
     def caller(self, project: str) -> Caller:
         """Return an API client for a project."""
-        return Caller(self.cloud, self.ledger, self.checker, project, self.fork())
+        return Caller(self.cloud, self.ledger, self.checker, project, self.fork_rng())
 
     def user(self, project: str) -> User:
         """Return a user that performs random operations in a project."""
-        return User(self.cloud, self.ledger, self.checker, project, self.fork())
+        return User(self.cloud, self.ledger, self.checker, project, self.fork_rng())
 
-    def fork(self) -> random.Random:
+    def fork_rng(self) -> random.Random:
         """Return an independent random generator, so that users' draws do not interact."""
         return random.Random(self.rng.getrandbits(64))
 
@@ -51,7 +51,7 @@ class Stage:
             await self.cloud.ready[machine].wait()
         await asyncio.sleep(1)  # Let the hosts report.
 
-    async def run_script(self, script: Callable[[Stage], Awaitable[None]]) -> list[str]:
+    async def run_script(self, script: Callable[[Simulation], Awaitable[None]]) -> list[str]:
         """Run a script, heal the cloud, wait until it is idle and return the violations.
 
         If there are none, delete all resources and return the leftovers instead.
@@ -60,12 +60,14 @@ class Stage:
         await script(self)
         await self.nemesis.stop()
         violations = [f"stuck: {detail}" for detail in await self.wait_until_idle()]
-        violations += self.checker.check(rules.RESTING) + await self._differences()
+        violations += self.checker.check(rules.WHEN_IDLE) + await self._differences()
         hosts = self.cloud.hypervisors.values()
-        violations += [f"invalid machine state: {detail}" for host in hosts for detail in host.refused]
+        violations += [
+            f"invalid machine state: {detail}" for host in hosts for detail in host.refused
+        ]
         if not (violations or self.cloud.world.violations):
-            await self.clear()
-            violations = self.checker.left()
+            await self.delete_everything()
+            violations = self.checker.leftovers()
         return self.cloud.world.violations + violations
 
     async def _differences(self) -> list[str]:
@@ -75,7 +77,7 @@ class Stage:
         """
         differences = self.checker.compare()
         if differences:
-            await asyncio.sleep(LATE_S)
+            await asyncio.sleep(HOST_DELAY_MAX_S)
             await self.checker.observe()
             later_differences = self.checker.compare()
             differences = [
@@ -83,41 +85,41 @@ class Stage:
             ]
         return differences
 
-    async def wait_until_idle(self, limit_s: float = REST_S) -> list[str]:
+    async def wait_until_idle(self, limit_s: float = IDLE_TIMEOUT_S) -> list[str]:
         """Wait until the cloud is idle and return the operations that are stuck."""
         loop, checker = self.cloud.world.loop, self.checker
         deadline, idle_polls = loop.now + limit_s, 0
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             await checker.observe()
-            idle_polls = 0 if checker.check(rules.MOVING) else idle_polls + 1
+            idle_polls = 0 if checker.check(rules.IN_PROGRESS) else idle_polls + 1
             stuck = checker.check(rules.STUCK)
-            if idle_polls >= (STILL_LOOKS if stuck else CALM_LOOKS) or loop.now > deadline:
+            if idle_polls >= (STUCK_POLLS if stuck else IDLE_POLLS) or loop.now > deadline:
                 return stuck
 
-    async def clear(self) -> None:
+    async def delete_everything(self) -> None:
         """Delete all resources as an administrator.
 
         It takes two passes, because resources in use during the first pass are free in the second.
         """
         admin = self.caller("admin")
-        for (name,) in self.checker.rows(rules.OFFERS):
+        for (name,) in self.checker.rows(rules.PENDING_TRANSFERS):
             await admin.request("volume", "DELETE", f"/volume-transfers/{name}")
         for _ in range(2):
-            for kind in ORDER:
+            for kind in DELETE_ORDER:
                 resource_rows = self.checker.rows(rules.TO_DELETE[kind])
                 for (name,) in resource_rows:
                     await admin.remove(kind, name)
                 if resource_rows:
                     await self.wait_until_idle()
         self.advance_one_day()
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
         await self.wait_until_idle()
 
     def advance_one_day(self) -> None:
         """Advance all clocks by a day, so that deferred jobs become due."""
         for env in self.cloud.envs.values():
-            env.skew_us += LATER_US
+            env.skew_us += DEFERRED_JOBS_DUE_US
 
 
 async def create_initial_resources(admin: Caller, projects: Iterable[str]) -> None:
@@ -137,7 +139,9 @@ async def create_initial_resources(admin: Caller, projects: Iterable[str]) -> No
     image = await make("image", "/images", "", name="uploaded", **image_fields)
     await admin.request("image", "PUT", f"/images/{image}/file", b"i" * 9000, OCTETS)
     network = await make("network", "/networks", "network", name="n", shared=True)
-    external_network = await make("network", "/networks", "network", name="o", **{"router:external": True})
+    external_network = await make(
+        "network", "/networks", "network", name="o", **{"router:external": True}
+    )
     subnets = [
         await make("network", "/subnets", "subnet", network_id=network_id, cidr=cidr, ip_version=4)
         for network_id, cidr in ((network, "10.9.0.0/24"), (external_network, "198.51.100.0/24"))
@@ -150,4 +154,4 @@ async def create_initial_resources(admin: Caller, projects: Iterable[str]) -> No
         for service, names in QUOTAS.items():
             body = {"quota_set": dict.fromkeys(names, 100)}
             await admin.request(service, "PUT", f"/os-quota-sets/{project}", body)
-    User.given = InitialState(image, network, external_network)
+    User.initial = InitialState(image, network, external_network)

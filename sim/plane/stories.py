@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from sim.plane.faults import Faults
-from sim.plane.stage import Stage
+from sim.plane.stage import Simulation
 from sim.plane.users import User
 from sim.plane.world import ScheduledKill
 
@@ -22,18 +22,20 @@ COMMITS = range(1, 13, 2)
 class ScriptedUser(User):
     """User whose actions are dictated by a story."""
 
-    def __init__(self, simulation: Stage) -> None:
-        super().__init__(simulation.cloud, simulation.ledger, simulation.checker, "demo", simulation.fork())
-        self.stage = simulation
+    def __init__(self, simulation: Simulation) -> None:
+        super().__init__(
+            simulation.cloud, simulation.ledger, simulation.checker, "demo", simulation.fork_rng()
+        )
+        self.simulation = simulation
 
     async def wait_until_idle(self) -> None:
         """Wait until no operation is in progress."""
-        await self.stage.wait_until_idle()
+        await self.simulation.wait_until_idle()
 
     async def boot(self, **overrides: Any) -> str:
         """Request a new server and return its ID without waiting."""
-        networks = [{"uuid": self.given.network}]
-        body = {"name": "s", "flavorRef": "a", "imageRef": self.given.image, "networks": networks}
+        networks = [{"uuid": self.initial.network}]
+        body = {"name": "s", "flavorRef": "a", "imageRef": self.initial.image, "networks": networks}
         return str(await self.create("server", {**body, **overrides}))
 
     async def new_volume(self) -> str:
@@ -61,7 +63,7 @@ class ScriptedUser(User):
 
     async def server_action(self, server: str, action: str, **values: Any) -> None:
         """Request a server action and report a violation if it is rejected."""
-        status, response = await self.act_on("compute", f"/servers/{server}", action, **values)
+        status, response = await self.post_action("compute", f"/servers/{server}", action, **values)
         if status >= 400:
             self.record_violation(f"{action} is refused: {response}")
 
@@ -72,7 +74,7 @@ class ScriptedUser(User):
 
     async def freeze_agents(self, seconds: float = 80.0) -> None:
         """Freeze all host agents for `seconds`, then wait until the cloud is idle."""
-        cloud = self.stage.cloud
+        cloud = self.simulation.cloud
         loop, running = cloud.world.loop, [cloud.running[host] for host in cloud.hosts]
         for process in running:
             loop.freeze(process)
@@ -83,10 +85,10 @@ class ScriptedUser(User):
 
     def scalar(self, query: str, *values: str) -> Any:
         """Return the first column of a query's first row."""
-        return self.stage.checker.rows(query, *values)[0][0]
+        return self.simulation.checker.rows(query, *values)[0][0]
 
 
-async def snapshots_outlive_a_server(simulation: Stage) -> None:
+async def snapshots_outlive_a_server(simulation: Simulation) -> None:
     """Check that delete-on-termination does not delete a volume's snapshots."""
     user = ScriptedUser(simulation)
     volume, server = await user.new_volume(), await user.boot()
@@ -98,14 +100,14 @@ async def snapshots_outlive_a_server(simulation: Stage) -> None:
     await user.remove("server", server)
 
 
-async def a_failed_build_deletes_only_its_own(simulation: Stage) -> None:
+async def failed_build_keeps_shared_volume(simulation: Simulation) -> None:
     """Request two servers with the same volume.
 
     The server that fails to get the volume must not delete it when the other server releases it.
     """
     user = ScriptedUser(simulation)
     volume = await user.new_volume()
-    root = {"boot_index": 0, "uuid": user.given.image, "source_type": "image"}
+    root = {"boot_index": 0, "uuid": user.initial.image, "source_type": "image"}
     data = {"boot_index": 1, "uuid": volume, "source_type": "volume"}
 
     async def boot(*, dies: bool) -> str:
@@ -121,7 +123,7 @@ async def a_failed_build_deletes_only_its_own(simulation: Stage) -> None:
     await user.remove("server", first_server)
 
 
-async def a_failed_attach_deletes_nothing(simulation: Stage) -> None:
+async def a_failed_attach_deletes_nothing(simulation: Simulation) -> None:
     """Time out an attachment on a frozen host. The volume must be released, not deleted."""
     user, cloud = ScriptedUser(simulation), simulation.cloud
     volume, server = await user.new_volume(), await user.boot()
@@ -132,7 +134,7 @@ async def a_failed_attach_deletes_nothing(simulation: Stage) -> None:
     await asyncio.sleep(700)
 
 
-async def a_failed_image_leaves_the_volume(simulation: Stage) -> None:
+async def failed_reimage_keeps_volume(simulation: Simulation) -> None:
     """Check that a failed reimage preserves the volume, even after deferred jobs run."""
     user, world = ScriptedUser(simulation), simulation.cloud.world
     volume, server = await user.new_volume(), await user.boot()
@@ -143,23 +145,29 @@ async def a_failed_image_leaves_the_volume(simulation: Stage) -> None:
     await user.request("compute", "DELETE", f"/servers/{server}/os-volume_attachments/{volume}")
     await user.wait_until_idle()
     world.set_faults(Faults(refuse=1.0))
-    await user.act_on("volume", f"/volumes/{volume}", "os-reimage", image_id=user.given.image)
+    await user.post_action(
+        "volume", f"/volumes/{volume}", "os-reimage", image_id=user.initial.image
+    )
     simulation.advance_one_day()  # Advance past the reimage deadline.
     await asyncio.sleep(60)
     world.set_faults(Faults())
     await user.wait_until_idle()
     reset_status = {"os-reset_status": {"status": "available"}}
-    await simulation.caller("admin").request("volume", "POST", f"/volumes/{volume}/action", reset_status)
+    await simulation.caller("admin").request(
+        "volume", "POST", f"/volumes/{volume}/action", reset_status
+    )
     simulation.advance_one_day()
 
 
-async def an_image_comes_before_a_guest(simulation: Stage) -> None:
+async def no_attach_during_reimage(simulation: Simulation) -> None:
     """Check that a volume cannot be attached while it is being reimaged."""
     user = ScriptedUser(simulation)
     volume, server = await user.new_volume(), await user.boot()
     await user.wait_until_idle()
-    simulation.cloud.world.slow["volumes clone"] = 8.0
-    await user.act_on("volume", f"/volumes/{volume}", "os-reimage", image_id=user.given.image)
+    simulation.cloud.world.extra_delays["volumes clone"] = 8.0
+    await user.post_action(
+        "volume", f"/volumes/{volume}", "os-reimage", image_id=user.initial.image
+    )
     await asyncio.sleep(1)
     attachment = {"volume_uuid": volume, "instance_uuid": server}
     status, _ = await user.request("volume", "POST", "/attachments", {"attachment": attachment})
@@ -167,16 +175,16 @@ async def an_image_comes_before_a_guest(simulation: Stage) -> None:
         user.record_violation("a volume was attached while it was being reimaged")
 
 
-async def one_port_one_server(simulation: Stage) -> None:
+async def one_port_one_server(simulation: Simulation) -> None:
     """Check that a port requested by two servers ends up on only one."""
     user = ScriptedUser(simulation)
-    port = await user.create("port", {"network_id": user.given.network})
+    port = await user.create("port", {"network_id": user.initial.network})
     for _ in range(2):
         await user.boot(networks=[{"port": port}])
     await user.wait_until_idle()
 
 
-async def a_deleted_port_leaves_its_server(simulation: Stage) -> None:
+async def unshelve_after_port_deleted(simulation: Simulation) -> None:
     """Delete a server's port and check that the server can still be unshelved.
 
     The port's address may be reassigned in the meantime.
@@ -189,16 +197,16 @@ async def a_deleted_port_leaves_its_server(simulation: Stage) -> None:
     await user.request("network", "DELETE", f"/ports/{port}")
     await user.wait_until_idle()
     path = f"/servers/{server}"
-    await user.act_on("compute", path, "shelve")
+    await user.post_action("compute", path, "shelve")
     await user.wait_until_idle()
-    await user.act_on("compute", path, "unshelve")
+    await user.post_action("compute", path, "unshelve")
     await user.wait_until_idle()
     state = simulation.checker.rows("SELECT vm_state FROM server WHERE id = ?", server)
     if state != [("active",)]:
         user.record_violation(f"a server cannot be unshelved: {state}")
 
 
-async def volumes_attached_at_once(simulation: Stage) -> None:
+async def concurrent_volume_attachments(simulation: Simulation) -> None:
     """Check that concurrently attached volumes get distinct device names."""
     user = ScriptedUser(simulation)
     server, volumes = await user.boot(), [await user.new_volume() for _ in range(3)]
@@ -207,7 +215,7 @@ async def volumes_attached_at_once(simulation: Stage) -> None:
     await user.check_invariants()
 
 
-async def deleted_while_built(simulation: Stage) -> None:
+async def deleted_while_built(simulation: Simulation) -> None:
     """Delete servers twice while they build.
 
     Each must stay in deletion from the first acknowledgement on.
@@ -220,7 +228,7 @@ async def deleted_while_built(simulation: Stage) -> None:
         await user.check_invariants()
 
 
-async def deleted_while_its_image_is_made(simulation: Stage) -> None:
+async def server_deleted_during_create_image(simulation: Simulation) -> None:
     """Delete a server while an image of it is being created.
 
     The image must complete or be deleted, and no disk may be left behind.
@@ -228,76 +236,76 @@ async def deleted_while_its_image_is_made(simulation: Stage) -> None:
     user = ScriptedUser(simulation)
     server = await user.boot()
     await user.wait_until_idle()
-    simulation.cloud.world.slow["volumes snapshot"] = 5.0
+    simulation.cloud.world.extra_delays["volumes snapshot"] = 5.0
     path, image_options = f"/servers/{server}", {"name": "of-server"}
-    _, response = await user.act_on("compute", path, "createImage", **image_options)
-    user.offer(response["image_id"])
+    _, response = await user.post_action("compute", path, "createImage", **image_options)
+    user.record_provisional_image(response["image_id"])
     await asyncio.sleep(1)
     await user.delete_server(server)
 
 
-async def deleted_while_its_volumes_are_an_image(simulation: Stage) -> None:
+async def volume_backed_server_deleted_during_create_image(simulation: Simulation) -> None:
     """Delete a volume-backed server while an image of it is being created.
 
     The snapshots belong to the user.
     """
     user = ScriptedUser(simulation)
-    volume = await user.create("volume", {"size": 1, "imageRef": user.given.image})
+    volume = await user.create("volume", {"size": 1, "imageRef": user.initial.image})
     await user.wait_until_idle()
     disk = {"boot_index": 0, "uuid": volume, "source_type": "volume"}
     disks = [{**disk, "destination_type": "volume"}]
     server = await user.boot(imageRef="", block_device_mapping_v2=disks)
     await user.wait_until_idle()
-    simulation.cloud.world.slow["volumes snapshot"] = 5.0
+    simulation.cloud.world.extra_delays["volumes snapshot"] = 5.0
     path, image_options = f"/servers/{server}", {"name": "of-server"}
-    _, response = await user.act_on("compute", path, "createImage", **image_options)
-    user.offer(response["image_id"])
+    _, response = await user.post_action("compute", path, "createImage", **image_options)
+    user.record_provisional_image(response["image_id"])
     await asyncio.sleep(1)
     await user.delete_server(server)
 
 
-async def an_image_deleted_while_it_is_made(simulation: Stage) -> None:
+async def image_deleted_during_creation(simulation: Simulation) -> None:
     """Delete an image before slow storage writes its data. The data must be deleted too."""
     user, cloud = ScriptedUser(simulation), simulation.cloud
     server = await user.boot()
     await user.wait_until_idle()
     before = len(cloud.volumes._volumes)
-    cloud.world.slow["volumes clone"] = 1.5
+    cloud.world.extra_delays["volumes clone"] = 1.5
     path = f"/servers/{server}"
-    _, response = await user.act_on("compute", path, "createImage", name="of-server")
-    user.offer(response["image_id"])
+    _, response = await user.post_action("compute", path, "createImage", name="of-server")
+    user.record_provisional_image(response["image_id"])
     await asyncio.sleep(0.7)
     await user.remove("image", response["image_id"])
     for _ in range(10_000):
         if len(cloud.volumes._volumes) > before:
             break
         await asyncio.sleep(0.0005)
-    cloud.world.slow["volumes snapshot"] = 15.0
+    cloud.world.extra_delays["volumes snapshot"] = 15.0
 
 
-async def deleted_while_its_disk_is_made(simulation: Stage) -> None:
+async def server_deleted_during_disk_creation(simulation: Simulation) -> None:
     """Delete a server before slow storage creates its disk. The disk must be deleted too."""
     user = ScriptedUser(simulation)
-    simulation.cloud.world.slow["volumes clone"] = 8.0
+    simulation.cloud.world.extra_delays["volumes clone"] = 8.0
     server = await user.boot()
     await asyncio.sleep(1)
     await user.remove("server", server)
 
 
-async def a_clock_jumps_while_a_server_is_built(simulation: Stage) -> None:
+async def a_clock_jumps_while_a_server_is_built(simulation: Simulation) -> None:
     """Step the clock during a slow build, so that another worker takes over the job.
 
     The first attempt then resumes after the job has finished.
     """
     user, cloud = ScriptedUser(simulation), simulation.cloud
-    cloud.world.slow["exports open"] = 15.0
+    cloud.world.extra_delays["exports open"] = 15.0
     await user.boot()
     await asyncio.sleep(1)
     cloud.envs["node1"].skew_us += 22_000_000
     await asyncio.sleep(20)
 
 
-async def _silent_start(simulation: Stage, action: str, **values: Any) -> None:
+async def _freeze_before_guest_start(simulation: Simulation, action: str, **values: Any) -> None:
     """Freeze the hosts just before a guest starts, until the operation times out.
 
     The guest must still start with its disks.
@@ -314,17 +322,17 @@ async def _silent_start(simulation: Stage, action: str, **values: Any) -> None:
     await user.freeze_agents()
 
 
-async def silent_while_rebuilt(simulation: Stage) -> None:
+async def hosts_frozen_during_rebuild(simulation: Simulation) -> None:
     """Freeze hosts during a rebuild. The new disk must be attached and the old deleted."""
-    await _silent_start(simulation, "rebuild", imageRef=User.given.image)
+    await _freeze_before_guest_start(simulation, "rebuild", imageRef=User.initial.image)
 
 
-async def silent_while_resized(simulation: Stage) -> None:
+async def hosts_frozen_during_resize(simulation: Simulation) -> None:
     """Freeze hosts during a resize. The user's volumes must also stay attached."""
-    await _silent_start(simulation, "resize", flavorRef="b")
+    await _freeze_before_guest_start(simulation, "resize", flavorRef="b")
 
 
-async def silent_while_shelved(simulation: Stage) -> None:
+async def hosts_frozen_during_shelve(simulation: Simulation) -> None:
     """Freeze hosts during a shelve. The unfinished image must not remain."""
     user = ScriptedUser(simulation)
     server, _ = await user.server_with_volume()
@@ -332,7 +340,7 @@ async def silent_while_shelved(simulation: Stage) -> None:
     await user.freeze_agents()
 
 
-async def silent_while_detached(simulation: Stage) -> None:
+async def hosts_frozen_during_detach(simulation: Simulation) -> None:
     """Freeze hosts during a detach. The volume must end up available and unplugged."""
     user = ScriptedUser(simulation)
     server, volume = await user.server_with_volume()
@@ -342,12 +350,12 @@ async def silent_while_detached(simulation: Stage) -> None:
         user.record_violation("a volume stays attached")
 
 
-async def attached_and_shelved_at_once(simulation: Stage) -> None:
+async def shelve_during_attach(simulation: Simulation) -> None:
     """Shelve a server during a volume attachment. The attachment must survive."""
     user = ScriptedUser(simulation)
     server, _ = await user.server_with_volume()
     volume = await user.new_volume()
-    simulation.cloud.world.slow["exports open"] = 3.0
+    simulation.cloud.world.extra_delays["exports open"] = 3.0
     await user.attach_volume(server, volume)
     await user.server_action(server, "shelve")
     await user.wait_until_idle()
@@ -355,17 +363,17 @@ async def attached_and_shelved_at_once(simulation: Stage) -> None:
         user.record_violation("a volume was not attached")
 
 
-async def extended_under_its_guest(simulation: Stage) -> None:
+async def extend_attached_volume(simulation: Simulation) -> None:
     """Extend an attached volume and check that the guest gets the new size."""
     user = ScriptedUser(simulation)
     _, volume = await user.server_with_volume()
-    await user.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=4)
+    await user.post_action("volume", f"/volumes/{volume}", "os-extend", new_size=4)
     await user.wait_until_idle()
     if user.scalar("SELECT size_gb FROM disk WHERE volume_id = ?", volume) != 4:
         user.record_violation("a guest was not notified of the new disk size")
 
 
-async def backups_beside_each_other(simulation: Stage) -> None:
+async def concurrent_backups(simulation: Simulation) -> None:
     """Finish a snapshot backup during an incremental backup of the same volume."""
     user = ScriptedUser(simulation)
     volume = await user.new_volume()
@@ -373,7 +381,7 @@ async def backups_beside_each_other(simulation: Stage) -> None:
     await user.wait_until_idle()
     await user.create("backup", {"volume_id": volume})
     await user.wait_until_idle()
-    simulation.cloud.world.slow["volumes view"] = 8.0
+    simulation.cloud.world.extra_delays["volumes view"] = 8.0
     await user.create("backup", {"volume_id": volume, "incremental": True})
     await asyncio.sleep(1)
     await user.create("backup", {"volume_id": volume, "snapshot_id": snapshot})
@@ -384,7 +392,7 @@ async def backups_beside_each_other(simulation: Stage) -> None:
         user.record_violation(f"a backup was not created: {reason}")
 
 
-async def quotas_of_what_grows(simulation: Stage) -> None:
+async def quota_reserved_by_extend_and_resize(simulation: Simulation) -> None:
     """Check that quota reserved by one extend or resize is unavailable to the next."""
     user, admin = ScriptedUser(simulation), simulation.caller("admin")
     volumes, servers = [await user.new_volume() for _ in range(2)], [await user.boot()]
@@ -393,9 +401,9 @@ async def quotas_of_what_grows(simulation: Stage) -> None:
     for service, name, limit in (("volume", "gigabytes", 6), ("compute", "cores", 3)):
         await admin.request(service, "PUT", "/os-quota-sets/demo", {"quota_set": {name: limit}})
     for volume in volumes:
-        await user.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=5)
+        await user.post_action("volume", f"/volumes/{volume}", "os-extend", new_size=5)
     for server in servers:
-        await user.act_on("compute", f"/servers/{server}", "resize", flavorRef="b")
+        await user.post_action("compute", f"/servers/{server}", "resize", flavorRef="b")
     await user.wait_until_idle()
     if user.scalar("SELECT sum(size) FROM block_volume WHERE name IS NULL") > 6:
         user.record_violation("a project exceeds its gigabytes quota")
@@ -403,26 +411,30 @@ async def quotas_of_what_grows(simulation: Stage) -> None:
         user.record_violation("a project exceeds its cores quota")
 
 
-async def _at_each_commit(simulation: Stage, act: Callable[[ScriptedUser], Awaitable[object]]) -> None:
+async def _at_each_commit(
+    simulation: Simulation, act: Callable[[ScriptedUser], Awaitable[object]]
+) -> None:
     """Repeat an action, killing the API process before or after successive commits."""
     user, cloud, world = ScriptedUser(simulation), simulation.cloud, simulation.cloud.world
     simulation.nemesis.start()
     for commit in COMMITS:
         process = cloud.running["node1"]
-        world.deaths[process] = ScheduledKill(world.commits[process] + commit, kept=commit % 4 == 1)
+        world.scheduled_kills[process] = ScheduledKill(
+            world.commits[process] + commit, after_commit=commit % 4 == 1
+        )
         await act(user)
         await asyncio.sleep(4)
-        world.deaths.clear()
+        world.scheduled_kills.clear()
         await cloud.ready["node1"].wait()
     await user.wait_until_idle()
 
 
-async def dies_while_servers_are_built(simulation: Stage) -> None:
+async def api_killed_during_build(simulation: Simulation) -> None:
     """Kill the API during builds. Each server must be built once or not at all."""
     await _at_each_commit(simulation, lambda user: user.boot())
 
 
-async def dies_while_servers_are_deleted(simulation: Stage) -> None:
+async def api_killed_during_delete(simulation: Simulation) -> None:
     """Kill the API during deletes. Each server's resources must be deleted with it."""
 
     async def remove(user: ScriptedUser) -> None:
@@ -433,14 +445,14 @@ async def dies_while_servers_are_deleted(simulation: Stage) -> None:
     await _at_each_commit(simulation, remove)
 
 
-async def dies_while_images_are_made(simulation: Stage) -> None:
+async def api_killed_during_image_upload(simulation: Simulation) -> None:
     """Kill the API during volume uploads. Each image must become active or be deleted."""
     volume = await ScriptedUser(simulation).new_volume()
     simulation.ledger.created["volume"][volume] = "demo"
     await _at_each_commit(simulation, lambda user: user.image_of_volume())
 
 
-async def dies_while_volumes_are_attached(simulation: Stage) -> None:
+async def api_killed_during_attach(simulation: Simulation) -> None:
     """Kill the API during attachments.
 
     Each volume must be attached exactly once in both services, or not at all.
@@ -454,34 +466,34 @@ async def dies_while_volumes_are_attached(simulation: Stage) -> None:
     await _at_each_commit(simulation, attach)
 
 
-STORIES: Mapping[str, Callable[[Stage], Awaitable[None]]] = {
+STORIES: Mapping[str, Callable[[Simulation], Awaitable[None]]] = {
     story.__name__: story
     for story in (
         snapshots_outlive_a_server,
-        a_failed_build_deletes_only_its_own,
+        failed_build_keeps_shared_volume,
         a_failed_attach_deletes_nothing,
-        a_failed_image_leaves_the_volume,
-        an_image_comes_before_a_guest,
+        failed_reimage_keeps_volume,
+        no_attach_during_reimage,
         one_port_one_server,
-        a_deleted_port_leaves_its_server,
-        volumes_attached_at_once,
+        unshelve_after_port_deleted,
+        concurrent_volume_attachments,
         deleted_while_built,
-        deleted_while_its_image_is_made,
-        an_image_deleted_while_it_is_made,
-        deleted_while_its_volumes_are_an_image,
-        deleted_while_its_disk_is_made,
-        silent_while_rebuilt,
-        silent_while_resized,
-        silent_while_shelved,
-        silent_while_detached,
-        attached_and_shelved_at_once,
-        extended_under_its_guest,
-        backups_beside_each_other,
-        quotas_of_what_grows,
+        server_deleted_during_create_image,
+        image_deleted_during_creation,
+        volume_backed_server_deleted_during_create_image,
+        server_deleted_during_disk_creation,
+        hosts_frozen_during_rebuild,
+        hosts_frozen_during_resize,
+        hosts_frozen_during_shelve,
+        hosts_frozen_during_detach,
+        shelve_during_attach,
+        extend_attached_volume,
+        concurrent_backups,
+        quota_reserved_by_extend_and_resize,
         a_clock_jumps_while_a_server_is_built,
-        dies_while_servers_are_built,
-        dies_while_servers_are_deleted,
-        dies_while_images_are_made,
-        dies_while_volumes_are_attached,
+        api_killed_during_build,
+        api_killed_during_delete,
+        api_killed_during_image_upload,
+        api_killed_during_attach,
     )
 }

@@ -14,7 +14,7 @@ from core.api.client import Client
 from core.errors import Unavailable
 from sim.plane.ledger import Ledger
 
-VERSION = {"compute": "compute 2.90", "volume": "volume 3.68"}
+MICROVERSIONS = {"compute": "compute 2.90", "volume": "volume 3.68"}
 OCTETS = {"Content-Type": "application/octet-stream"}
 PREFIXES = {
     "compute": "/compute/v2.1",
@@ -32,7 +32,7 @@ PATHS = {
     "floatingip": ("network", "/floatingips"),
 }
 # Per-project resource limits. Other kinds default to 3.
-ENOUGH = {"server": 3, "volume": 4, "port": 3, "floatingip": 2}
+RESOURCE_LIMITS = {"server": 3, "volume": 4, "port": 3, "floatingip": 2}
 PAUSES_S = (0.0, 0.0, 0.05, 0.5, 2.0, 6.0)
 
 
@@ -80,7 +80,7 @@ class InitialState(NamedTuple):
 
     image: str = ""
     network: str = ""
-    outside: str = ""
+    external_network: str = ""
 
 
 class Caller:
@@ -109,15 +109,15 @@ class Caller:
         cloud = self.cloud
         endpoint = cloud.pick_endpoint(self.rng)
         request_headers = {"X-Auth-Token": cloud.token(self.project), **(headers or {})}
-        if service in VERSION:
-            request_headers["OpenStack-API-Version"] = VERSION[service]
+        if service in MICROVERSIONS:
+            request_headers["OpenStack-API-Version"] = MICROVERSIONS[service]
         try:
             client = Client(endpoint + PREFIXES[service])
             reply = await client.call(method, path, body, headers=request_headers)
             status, response_body = reply.status, reply.json()
         except Unavailable:
             status, response_body = 0, None
-        self.ledger.answers[status] += 1
+        self.ledger.status_counts[status] += 1
         cloud.world.note(method, service + path, status)
         if status >= 400:
             cloud.world.log_detail(f"  {response_body}")
@@ -170,11 +170,11 @@ class Caller:
 class User(Caller):
     """User that repeatedly performs random operations."""
 
-    given = InitialState()
+    initial = InitialState()
 
-    async def work(self, steps: int) -> None:
+    async def run(self, steps: int) -> None:
         """Perform `steps` random operations, sometimes several concurrently as tools do."""
-        operations, weights = zip(*ACTS, strict=True)
+        operations, weights = zip(*OPERATIONS, strict=True)
         for _ in range(steps):
             operation = self.rng.choices(operations, weights)[0]
             times = self.rng.randint(2, 3) if self.rng.random() < 0.2 else 1
@@ -190,35 +190,37 @@ class User(Caller):
     async def create_or_evict(self, kind: str, body: dict[str, Any]) -> str | None:
         """Create a resource, or delete one if the project has reached its limit."""
         resource_ids = self.ledger.active_resources(kind, self.project)
-        if len(resource_ids) < ENOUGH.get(kind, 3):
+        if len(resource_ids) < RESOURCE_LIMITS.get(kind, 3):
             return await self.create(kind, body)
         await self.remove(kind, self.rng.choice(resource_ids))
         return None
 
-    async def act_on(self, service: str, path: str, action: str, **values: Any) -> tuple[int, Any]:
+    async def post_action(
+        self, service: str, path: str, action: str, **values: Any
+    ) -> tuple[int, Any]:
         """POST an action to a resource's `/action` endpoint."""
         return await self.request(service, "POST", f"{path}/action", {action: values or None})
 
     # -- Volumes ----------------------------------------------------------------------------------
 
-    async def volume(self) -> None:
+    async def create_volume(self) -> None:
         """Create a volume: empty, or from an image, a snapshot or another volume."""
         body: dict[str, Any] = {"size": 1}
         draw = self.rng.random()
         if draw < 0.2:
-            body["imageRef"] = self.given.image
+            body["imageRef"] = self.initial.image
         elif draw < 0.4 and (snapshot := self.pick("snapshot")):
             body["snapshot_id"] = snapshot
         elif draw < 0.5 and (source := self.pick("volume")):
             body["source_volid"] = source
         await self.create_or_evict("volume", body)
 
-    async def snapshot(self) -> None:
+    async def create_snapshot(self) -> None:
         """Snapshot a volume, even if it is in use."""
         if volume := self.pick("volume"):
             await self.create_or_evict("snapshot", {"volume_id": volume, "force": True})
 
-    async def backup(self) -> None:
+    async def backup_or_restore(self) -> None:
         """Create a backup, or restore one into a new volume."""
         if (backup := self.pick("backup")) and self.rng.random() < 0.4:
             path = f"/backups/{backup}/restore"
@@ -250,7 +252,7 @@ class User(Caller):
         """Grow a volume."""
         if volume := self.pick("volume"):
             size = self.rng.randint(2, 4)
-            await self.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=size)
+            await self.post_action("volume", f"/volumes/{volume}", "os-extend", new_size=size)
 
     async def revert_or_reimage(self) -> None:
         """Revert or reimage a volume, which discards the data written to it."""
@@ -260,10 +262,10 @@ class User(Caller):
         before = self.ledger.written.pop(volume, None)
         path = f"/volumes/{volume}"
         if snapshot and self.rng.random() < 0.4:
-            status, _ = await self.act_on("volume", path, "revert", snapshot_id=snapshot)
+            status, _ = await self.post_action("volume", path, "revert", snapshot_id=snapshot)
         else:
-            image = {"image_id": self.given.image}
-            status, _ = await self.act_on("volume", path, "os-reimage", **image)
+            image = {"image_id": self.initial.image}
+            status, _ = await self.post_action("volume", path, "os-reimage", **image)
         if 400 <= status < 500 and before is not None:
             self.ledger.written.setdefault(volume, before)
 
@@ -276,16 +278,16 @@ class User(Caller):
                 "container_format": "bare",
             }
             path, action = f"/volumes/{volume}", "os-volume_upload_image"
-            status, response = await self.act_on("volume", path, action, **image_options)
+            status, response = await self.post_action("volume", path, action, **image_options)
             if status == 202:
-                self.offer(response[action]["image_id"])
+                self.record_provisional_image(response[action]["image_id"])
 
-    def offer(self, image: str) -> None:
+    def record_provisional_image(self, image: str) -> None:
         """Record an accepted image, which the service may delete if its creation fails."""
         self.ledger.created["image"][image] = self.project
-        self.ledger.offered.add(image)
+        self.ledger.provisional_images.add(image)
 
-    async def image(self) -> None:
+    async def upload_image(self) -> None:
         """Create an image and upload its data."""
         body = {"name": "uploaded", "disk_format": "raw", "container_format": "bare"}
         if name := await self.create_or_evict("image", body):
@@ -293,33 +295,35 @@ class User(Caller):
 
     # -- Ports and floating IPs -------------------------------------------------------------------
 
-    async def port(self) -> None:
+    async def create_port(self) -> None:
         """Create a port for a future server."""
-        await self.create_or_evict("port", {"network_id": self.given.network})
+        await self.create_or_evict("port", {"network_id": self.initial.network})
 
-    async def floating(self) -> None:
+    async def change_floating_ip(self) -> None:
         """Allocate, associate or disassociate a floating IP."""
         address, port = self.pick("floatingip"), self.pick("port")
         if address and self.rng.random() < 0.6:
             body = {"floatingip": {"port_id": port if self.rng.random() < 0.7 else None}}
             await self.request("network", "PUT", f"/floatingips/{address}", body)
         else:
-            await self.create_or_evict("floatingip", {"floating_network_id": self.given.outside})
+            await self.create_or_evict(
+                "floatingip", {"floating_network_id": self.initial.external_network}
+            )
 
     # -- Servers ----------------------------------------------------------------------------------
 
-    async def server(self) -> None:
+    async def create_server(self) -> None:
         """Create a server from an image or a volume, on a network or a port."""
         body: dict[str, Any] = {"name": "s", "flavorRef": "a"}
         port = self.pick("port") if self.rng.random() < 0.5 else None
-        body["networks"] = [{"port": port} if port else {"uuid": self.given.network}]
+        body["networks"] = [{"port": port} if port else {"uuid": self.initial.network}]
         volume, delete_on_termination = None, self.rng.random() < 0.5
         if self.rng.random() < 0.3 and (volume := self.pick("volume")):
             disk = {"boot_index": 0, "uuid": volume, "source_type": "volume"}
             disk |= {"destination_type": "volume", "delete_on_termination": delete_on_termination}
             body["block_device_mapping_v2"] = [disk]
         else:
-            body["imageRef"] = self.given.image
+            body["imageRef"] = self.initial.image
         name = await self.create_or_evict("server", body)
         if volume and delete_on_termination:
             self._mark_deleted_with(volume, name)
@@ -334,7 +338,11 @@ class User(Caller):
 
     async def attach(self) -> None:
         """Attach a random volume to a random server."""
-        server, volume, delete_on_termination = self.pick("server"), self.pick("volume"), self.rng.random() < 0.4
+        server, volume, delete_on_termination = (
+            self.pick("server"),
+            self.pick("volume"),
+            self.rng.random() < 0.4,
+        )
         if server and volume:
             body = {"volumeId": volume, "delete_on_termination": delete_on_termination}
             path = f"/servers/{server}/os-volume_attachments"
@@ -346,15 +354,15 @@ class User(Caller):
         """Detach a random volume from a server."""
         await self._detach_one("os-volume_attachments", "volumeAttachments", "volumeId")
 
-    async def plug(self) -> None:
+    async def attach_interface(self) -> None:
         """Attach an interface to a server, by port or by network."""
         if server := self.pick("server"):
             port = self.pick("port") if self.rng.random() < 0.6 else None
-            body = {"port_id": port} if port else {"net_id": self.given.network}
+            body = {"port_id": port} if port else {"net_id": self.initial.network}
             path = f"/servers/{server}/os-interface"
             await self.request("compute", "POST", path, {"interfaceAttachment": body})
 
-    async def unplug(self) -> None:
+    async def detach_interface(self) -> None:
         """Detach a random interface from a server."""
         await self._detach_one("os-interface", "interfaceAttachments", "port_id")
 
@@ -366,7 +374,7 @@ class User(Caller):
                 name = self.rng.choice(response[collection])[key]
                 await self.request("compute", "DELETE", f"{path}/{name}")
 
-    async def act(self) -> None:
+    async def random_server_action(self) -> None:
         """Request a server action, usually one that the server's state allows."""
         server = self.pick("server")
         if not server:
@@ -376,16 +384,16 @@ class User(Caller):
             return
         state = response["server"]["OS-EXT-STS:vm_state"]
         if self.rng.random() < 0.1:
-            state = self.rng.choice(list(ACTIONS))
-        action = self.rng.choice(ACTIONS.get(state, ("reboot",)))
+            state = self.rng.choice(list(SERVER_ACTIONS))
+        action = self.rng.choice(SERVER_ACTIONS.get(state, ("reboot",)))
         values: dict[str, dict[str, Any]] = {
             "reboot": {"type": "HARD"},
             "resize": {"flavorRef": "b"},
-            "rebuild": {"imageRef": self.given.image},
+            "rebuild": {"imageRef": self.initial.image},
         }
-        await self.act_on("compute", f"/servers/{server}", action, **values.get(action, {}))
+        await self.post_action("compute", f"/servers/{server}", action, **values.get(action, {}))
 
-    async def move(self) -> None:
+    async def migrate(self) -> None:
         """Live-migrate or cold-migrate a server as an administrator."""
         if server := self.pick("server"):
             live = {"os-migrateLive": {"host": None, "block_migration": "auto"}}
@@ -397,48 +405,50 @@ class User(Caller):
         """Create an image of a server's root disk, or snapshots of its volumes."""
         if server := self.pick("server"):
             path, image_options = f"/servers/{server}", {"name": "of-server"}
-            status, response = await self.act_on("compute", path, "createImage", **image_options)
+            status, response = await self.post_action(
+                "compute", path, "createImage", **image_options
+            )
             if status == 202 and response:
-                self.offer(response["image_id"])
+                self.record_provisional_image(response["image_id"])
 
     async def write(self) -> None:
         """Make every guest write to each of its disks, and record the data."""
         async for volume, mark in self.cloud.write_disks(self.rng):
             self.ledger.written[volume] = mark
 
-    async def drop(self) -> None:
+    async def delete_random(self) -> None:
         """Delete a random resource of a random kind."""
         kind = self.rng.choice(list(PATHS))
         if name := self.pick(kind):
             await self.remove(kind, name)
 
 
-ACTIONS = {
+SERVER_ACTIONS = {
     "active": ("os-stop", "reboot", "shelve", "resize", "rebuild", "shelve", "resize"),
     "stopped": ("os-start", "shelve", "resize", "rebuild"),
     "shelved_offloaded": ("unshelve",),
     "resized": ("confirmResize", "revertResize"),
     "error": ("reboot", "rebuild"),
 }
-ACTS: tuple[tuple[Callable[[User], Awaitable[None]], int], ...] = (
-    (User.volume, 10),
-    (User.snapshot, 6),
-    (User.backup, 2),
+OPERATIONS: tuple[tuple[Callable[[User], Awaitable[None]], int], ...] = (
+    (User.create_volume, 10),
+    (User.create_snapshot, 6),
+    (User.backup_or_restore, 2),
     (User.transfer_volume, 3),
     (User.extend, 2),
     (User.revert_or_reimage, 4),
     (User.image_of_volume, 3),
-    (User.image, 2),
-    (User.port, 5),
-    (User.floating, 4),
-    (User.server, 12),
+    (User.upload_image, 2),
+    (User.create_port, 5),
+    (User.change_floating_ip, 4),
+    (User.create_server, 12),
     (User.attach, 12),
     (User.detach, 4),
-    (User.plug, 4),
-    (User.unplug, 2),
-    (User.act, 12),
-    (User.move, 3),
+    (User.attach_interface, 4),
+    (User.detach_interface, 2),
+    (User.random_server_action, 12),
+    (User.migrate, 3),
     (User.image_of_server, 3),
     (User.write, 6),
-    (User.drop, 8),
+    (User.delete_random, 8),
 )

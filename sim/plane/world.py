@@ -24,7 +24,7 @@ class ScheduledKill(NamedTuple):
     """
 
     commit: int
-    kept: bool
+    after_commit: bool
 
 
 class World:
@@ -35,8 +35,8 @@ class World:
         self.net = ProcessNet(loop, rng, faults.network)
         self.faults = faults
         self.commits: Counter[str] = Counter()  # Commit counts by process.
-        self.deaths: dict[str, ScheduledKill] = {}  # Scheduled kills by process.
-        self.slow: dict[
+        self.scheduled_kills: dict[str, ScheduledKill] = {}  # Scheduled kills by process.
+        self.extra_delays: dict[
             str, float
         ] = {}  # Extra seconds for the next call whose name contains the key.
         self.trace = xxhash.xxh3_128()
@@ -80,18 +80,18 @@ class World:
             commit()  # The commit was already in flight.
             raise
         self.commits[process] += 1
-        scheduled_kill = self.deaths.get(process)
+        scheduled_kill = self.scheduled_kills.get(process)
         if scheduled_kill is None or scheduled_kill.commit != self.commits[process]:
             return commit()
-        if scheduled_kill.kept:
+        if scheduled_kill.after_commit:
             commit()
         self.kill(process)
         return await self.loop.create_future()  # The killed process never resumes.
 
     async def pause(self, call_name: str) -> None:
         """Delay an external call: briefly, occasionally up to 40 s, or as a story sets."""
-        for text in [text for text in self.slow if text in call_name]:
-            await asyncio.sleep(self.slow.pop(text))
+        for text in [text for text in self.extra_delays if text in call_name]:
+            await asyncio.sleep(self.extra_delays.pop(text))
         late = self.rng.random() < self.faults.late / 2
         await asyncio.sleep(40 * self.rng.random() if late else 0.01 * self.rng.random())
 
@@ -101,7 +101,7 @@ class World:
             return
         self.note("killed", process)
         self.loop.kill(process)
-        self.deaths.pop(process, None)
+        self.scheduled_kills.pop(process, None)
         for connection in self._connections.pop(process, []):
             connection.stop()
         self.net.cut_node(process)

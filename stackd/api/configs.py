@@ -19,7 +19,7 @@ from stackd.fault import StackFault
 from stackd.service import Service
 
 TABLE = software_configs.TABLE
-TOP = "/v1/{project_id}/software_configs"
+CONFIGS_PATH = "/v1/{project_id}/software_configs"
 REQUEST_BODY = ObjectSchema(
     {
         "name": text(1, 255),
@@ -41,12 +41,12 @@ class Configs:
 
     def routes(self) -> list[Route]:
         """Return the software config routes."""
-        item_path = TOP + "/{config_id}"
+        item_path = CONFIGS_PATH + "/{config_id}"
         return [
-            Route("GET", TOP, "software_configs:index", self.index),
+            Route("GET", CONFIGS_PATH, "software_configs:index", self.index),
             Route(
                 "POST",
-                TOP,
+                CONFIGS_PATH,
                 "software_configs:create",
                 self.create,
                 200,
@@ -57,7 +57,7 @@ class Configs:
             Route("DELETE", item_path, "software_configs:delete", self.delete, 204),
         ]
 
-    async def _load_addressed(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_from_path(self, db: Connection, call: ApiRequest) -> Row:
         require_own_project(call)
         row = await rows.by_id(db, TABLE, call.variables["config_id"])
         if row is None or row["project_id"] != call.identity.project_id:
@@ -98,13 +98,15 @@ class Configs:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return a software config, including its content."""
         async with self._database.read() as db:
-            row = await self._load_addressed(db, call)
+            row = await self._load_from_path(db, call)
         return {
-            "software_config": hidden_parameters.config(call, software_configs.render_config(row))
+            "software_config": hidden_parameters.masked_config(
+                call, software_configs.render_config(row)
+            )
         }
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a software config."""
         async with self._database.write() as db:
-            row = await self._load_addressed(db, call)
+            row = await self._load_from_path(db, call)
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])

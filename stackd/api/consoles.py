@@ -11,35 +11,35 @@ from urllib.parse import quote
 
 from core.api.call import ApiRequest
 from core.sql.rows import Row
-from stackd.resources.base import message_in
+from stackd.resources.base import error_message_of
 from stackd.resources.nova_api import BASE
 from stackd.resources.registry import EXTERNAL_TYPE, RESOURCE_TYPES
 from stackd.resources.server import Server
 from stackd.service import Service
-from stackd.template.definition import CONSOLES, ResolvedTemplate
+from stackd.template.definition import CONSOLE_URLS, ResolvedTemplate
 from stackd.template.functions import attributes_in
 
 PROTOCOLS = {"novnc": "vnc", "serial": "serial"}
 
 
-async def with_consoles(
+async def with_console_urls(
     service: Service, call: ApiRequest, resolved: ResolvedTemplate, resource_rows: list[Row]
 ) -> list[Row]:
     """Return the resources, adding console URLs to servers whose outputs use them."""
     values = [output.value for output in resolved.template.outputs.values()]
-    requested = {name for name, attribute in attributes_in(values) if attribute == CONSOLES}
+    requested = {name for name, attribute in attributes_in(values) if attribute == CONSOLE_URLS}
     results = []
     for row in resource_rows:
         resource_type, console_attributes = (
             RESOURCE_TYPES.get(
-                row["properties"].get("resolved_type")
+                row["properties"].get("kind")
                 if row["resolved_type"] == EXTERNAL_TYPE
                 else row["resolved_type"]
             ),
             dict[str, Any](),
         )
         if row["name"] in requested and row["physical_id"] and isinstance(resource_type, Server):
-            console_attributes[CONSOLES] = {
+            console_attributes[CONSOLE_URLS] = {
                 name: await _url(service, call, row, name) for name in PROTOCOLS
             }
         results.append({**row, "attributes": {**row["attributes"], **console_attributes}})
@@ -53,7 +53,7 @@ async def _url(service: Service, call: ApiRequest, row: Row, name: str) -> str:
         return "Cannot get console url: credentials with access rules must use the Compute API"
     path = f"{BASE}/servers/{quote(row['physical_id'], safe='')}/remote-consoles"
     body = {"remote_console": {"protocol": PROTOCOLS[name], "type": name}}
-    status, response = await service.apps.ask(call, "POST", path, body, version="compute 2.6")
+    status, response = await service.apps.request(call, "POST", path, body, version="compute 2.6")
     if status >= 300:
-        return f"Cannot get console url: {message_in(response)}"
+        return f"Cannot get console url: {error_message_of(response)}"
     return str(response["remote_console"]["url"])

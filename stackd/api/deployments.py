@@ -24,7 +24,7 @@ from stackd.fault import StackFault
 from stackd.service import Service
 
 TABLE = software_deployments.TABLE
-TOP = "/v1/{project_id}/software_deployments"
+DEPLOYMENTS_PATH = "/v1/{project_id}/software_deployments"
 DEPLOYMENTS_MAX = 1000  # Per project.
 PER_SERVER_MAX = 100  # Per server, because its agent reads them all in one request.
 STATUSES = frozenset({"IN_PROGRESS", "COMPLETE", "FAILED"})
@@ -58,13 +58,20 @@ class Deployments:
 
     def routes(self) -> list[Route]:
         """Return the software deployment routes."""
-        item_path = TOP + "/{deployment_id}"
+        item_path = DEPLOYMENTS_PATH + "/{deployment_id}"
         return [
-            Route("GET", TOP, "software_deployments:index", self.index),
-            Route("POST", TOP, "software_deployments:create", self.create, 200, REQUEST_BODY),
+            Route("GET", DEPLOYMENTS_PATH, "software_deployments:index", self.index),
+            Route(
+                "POST",
+                DEPLOYMENTS_PATH,
+                "software_deployments:create",
+                self.create,
+                200,
+                REQUEST_BODY,
+            ),
             Route(
                 "GET",
-                f"{TOP}/metadata/{{server_id}}",
+                f"{DEPLOYMENTS_PATH}/metadata/{{server_id}}",
                 "software_deployments:metadata",
                 self.metadata,
             ),
@@ -73,7 +80,7 @@ class Deployments:
             Route("DELETE", item_path, "software_deployments:delete", self.delete, 204),
         ]
 
-    async def _load_addressed(self, db: Connection, call: ApiRequest) -> Row:
+    async def _load_from_path(self, db: Connection, call: ApiRequest) -> Row:
         require_own_project(call)
         name = call.variables["deployment_id"]
         row = await rows.by_id(db, TABLE, name)
@@ -117,7 +124,7 @@ class Deployments:
             deployment_rows = await self._server_deployments(db, call, call.query.get("server_id"))
         return {
             "software_deployments": [
-                hidden_parameters.deployment(call, _render(row)) for row in deployment_rows
+                hidden_parameters.masked_deployment(call, _render(row)) for row in deployment_rows
             ]
         }
 
@@ -127,7 +134,7 @@ class Deployments:
         async with self._database.read() as db:
             deployment_rows = await self._server_deployments(db, call, call.variables["server_id"])
             configs = await software_deployments.agent_configs(db, deployment_rows)
-        return {"metadata": [hidden_parameters.config(call, config) for config in configs]}
+        return {"metadata": [hidden_parameters.masked_config(call, config) for config in configs]}
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Create a deployment of a software config on a server."""
@@ -149,13 +156,13 @@ class Deployments:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one deployment."""
         async with self._database.read() as db:
-            row = await self._load_addressed(db, call)
-        return {"software_deployment": hidden_parameters.deployment(call, _render(row))}
+            row = await self._load_from_path(db, call)
+        return {"software_deployment": hidden_parameters.masked_deployment(call, _render(row))}
 
     async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a deployment's config or record its result."""
         async with self._database.write() as db:
-            row = await self._load_addressed(db, call)
+            row = await self._load_from_path(db, call)
             changes = await self._validated_fields(db, call) | {
                 "updated_us": self._service.now_us()
             }
@@ -165,7 +172,7 @@ class Deployments:
     async def delete(self, call: ApiRequest) -> None:
         """Delete a deployment."""
         async with self._database.write() as db:
-            row = await self._load_addressed(db, call)
+            row = await self._load_from_path(db, call)
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 

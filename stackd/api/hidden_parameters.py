@@ -24,7 +24,7 @@ from stackd.template.environment import is_template
 from stackd.template.hot import load_document
 from stackd.template.masking import HIDDEN
 
-DEFAULTS = {"default", "Default"}
+DEFAULT_KEYS = {"default", "Default"}
 
 
 def is_read_only(call: ApiRequest) -> bool:
@@ -49,7 +49,7 @@ def mask_values(values: Mapping[str, Any]) -> dict[str, Any]:
     return dict.fromkeys(values, HIDDEN)
 
 
-async def template(db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
+async def masked_template_of(db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
     """Return a stack's template, masked for the caller.
 
     A nested stack's template may contain values from its parent.
@@ -73,7 +73,7 @@ def without_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
     """Return a template with the defaults of its hidden parameters masked."""
     result = dict(raw)
     hidden = {
-        name: {key: HIDDEN if key in DEFAULTS else value for key, value in schema.items()}
+        name: {key: HIDDEN if key in DEFAULT_KEYS else value for key, value in schema.items()}
         for name, schema in hidden_in(raw).items()
     }
     if hidden:
@@ -128,7 +128,10 @@ def export_for_member(exported: Row) -> Row:
 
     This can be slow for large inputs.
     """
-    secrets, nested_hidden = secrets_of(stacks.load_definition(exported)), nested_hidden_defaults(exported)
+    secrets, nested_hidden = (
+        secrets_of(stacks.load_definition(exported)),
+        nested_hidden_defaults(exported),
+    )
     if not secrets and not nested_hidden and not hidden_in(exported["template"]):
         return exported
     resources = _mask_resources(exported["resources"], masking.SecretMatcher(secrets))
@@ -155,7 +158,7 @@ def _mask_resources(resources: Row, secrets: masking.SecretMatcher) -> Row:
     }
 
 
-def config(call: ApiRequest, document: Row) -> Row:
+def masked_config(call: ApiRequest, document: Row) -> Row:
     """Return a software config, masked if the caller has read-only access.
 
     Its origin is not tracked, because it can be copied into other configs and outlive its stack.
@@ -173,7 +176,7 @@ def config(call: ApiRequest, document: Row) -> Row:
     return {**document, "config": HIDDEN, "inputs": inputs, "options": options}
 
 
-def deployment(call: ApiRequest, document: Row) -> Row:
+def masked_deployment(call: ApiRequest, document: Row) -> Row:
     """Return a deployment, masked if the caller has read-only access.
 
     Outputs and failure reasons are masked too, because the agent may echo its inputs.

@@ -8,27 +8,27 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.body import decoded
+from core.api.body import decode_json
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import PUBLIC, Route
 from core.api.schema import any_object
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.fair_lock import ASKER
+from core.sql.fair_lock import REQUESTER
 from core.sql.rows import Row
 from stackd.admin_rights import admins_of, contributing_admins
 from stackd.api import hidden_parameters, view
 from stackd.api.lookup import find_stack
 from stackd.api.stack_access import check_not_in_progress
-from stackd.api.stack_routing import STACK_PATH, limit_nesting
+from stackd.api.stack_routing import STACK_PATH, reject_deep_nesting
 from stackd.db import snapshots, stacks
 from stackd.engine import retirement, rollback
 from stackd.fault import StackFault
 from stackd.resources import wait_conditions
 from stackd.resources.base import ResourceContext
 from stackd.resources.registry import resource_type_of
-from stackd.resources.server_properties import AGENT
+from stackd.resources.server_properties import SOFTWARE_CONFIG
 from stackd.service import Service
 
 STACK_ACTIONS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
@@ -55,25 +55,31 @@ class Resources:
         """Return the resource, signal, event and action routes."""
         item_path = f"{STACK_PATH}/resources/{{resource_name}}"
         return [
-            Route("GET", f"{STACK_PATH}/resources", "resource:index", limit_nesting(self.index)),
+            Route(
+                "GET", f"{STACK_PATH}/resources", "resource:index", reject_deep_nesting(self.index)
+            ),
             Route("GET", item_path, "resource:show", self.show),
             Route("GET", f"{item_path}/metadata", "resource:metadata", self.metadata),
-            Route("PATCH", item_path, "resource:mark_unhealthy", self.mark, 200, any_object),
+            Route(
+                "PATCH", item_path, "resource:mark_unhealthy", self.mark_unhealthy, 200, any_object
+            ),
             Route("POST", f"{item_path}/signal", "resource:signal", self.signal, 200),
             *(
                 Route(method, "/signal/{resource_id}/{secret}", PUBLIC, self.signal_by_secret, 200)
                 for method in ("POST", "PUT")
             ),
-            Route("GET", "/signal/{resource_id}/{secret}", PUBLIC, self.read, 200),
+            Route("GET", "/signal/{resource_id}/{secret}", PUBLIC, self.read_by_secret, 200),
             Route("GET", f"{STACK_PATH}/events", "events:index", self.events),
             Route("GET", f"{item_path}/events", "events:index", self.events),
             Route("GET", f"{item_path}/events/{{event_id}}", "events:show", self.event),
-            Route("POST", f"{STACK_PATH}/actions", "actions:action", self.act, 200, any_object),
+            Route(
+                "POST", f"{STACK_PATH}/actions", "actions:action", self.run_action, 200, any_object
+            ),
         ]
 
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List a stack's resources, including nested stacks up to `nested_depth`."""
-        depth = _number(call, "nested_depth", 0, stacks.DEPTH_MAX)
+        depth = _integer_param(call, "nested_depth", 0, stacks.DEPTH_MAX)
         async with self._database.read() as db:
             row = await find_stack(db, call)
             stack_resources = await self._with_nested(db, row, depth)
@@ -105,7 +111,7 @@ class Resources:
 
     async def _with_nested(self, db: Connection, row: Row, depth: int) -> list[tuple[Row, Row]]:
         stack_resources = [
-            (row, resource) for resource in _visible(await stacks.resources_of(db, row["id"]))
+            (row, resource) for resource in _visible(await stacks.list_resources(db, row["id"]))
         ]
         if depth:
             nested = await rows.filter_in(
@@ -116,7 +122,7 @@ class Resources:
                     stack_resources += await self._with_nested(db, nested_stack, depth - 1)
         return stack_resources
 
-    async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _load_from_path(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the stack and resource named in the path. Raises Fault 404."""
         stack, name = await find_stack(db, call), call.variables["resource_name"]
         for row in await stacks.resources_by_name(db, stack["id"], name):
@@ -129,8 +135,8 @@ class Resources:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one resource with its attributes."""
         async with self._database.read() as db:
-            stack, row = await self._load_addressed(db, call)
-            resource_rows = await stacks.resources_of(db, stack["id"])
+            stack, row = await self._load_from_path(db, call)
+            resource_rows = await stacks.list_resources(db, stack["id"])
             parents = await _parent_resources(db, stack)
             if await hidden_parameters.must_withhold(db, call, stack):
                 row = _without_values(row)
@@ -146,15 +152,15 @@ class Resources:
         For a server with Heat agents, this includes its software deployments.
         """
         async with self._database.read() as db:
-            stack, row = await self._load_addressed(db, call)
+            stack, row = await self._load_from_path(db, call)
             resource_metadata = row["metadata"]
-            if row["properties"].get("user_data_format") == AGENT:
+            if row["properties"].get("user_data_format") == SOFTWARE_CONFIG:
                 context = ResourceContext(self._service, stack, row, row["properties"])
-                resource_metadata = await resource_type_of(row["resolved_type"], row["name"]).read(
-                    db, context
-                )
+                resource_metadata = await resource_type_of(
+                    row["resolved_type"], row["name"]
+                ).guest_document(db, context)
                 resource_metadata["deployments"] = [
-                    hidden_parameters.config(call, config)
+                    hidden_parameters.masked_config(call, config)
                     for config in resource_metadata["deployments"]
                 ]
             is_withheld = await hidden_parameters.must_withhold(db, call, stack)
@@ -164,12 +170,12 @@ class Resources:
             else resource_metadata
         }
 
-    async def mark(self, call: ApiRequest) -> None:
+    async def mark_unhealthy(self, call: ApiRequest) -> None:
         """Mark a resource as unhealthy, so that the next update replaces it, or unmark it."""
         if not isinstance(call.body.get("mark_unhealthy"), bool):
             raise bad_request("Missing mandatory (mark_unhealthy) key from mark unhealthy request")
         async with self._database.write() as db:
-            stack, row = await self._load_addressed(db, call)
+            stack, row = await self._load_from_path(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(
                     409, "ActionInProgress", f"{row['name']} has an action in progress."
@@ -197,8 +203,8 @@ class Resources:
         """Send a signal to a resource, or clear its hook, for an authenticated caller."""
         payload = _signal_data(call)
         if "unset_hook" in payload:
-            async with self._database.together() as db:
-                stack, row = await self._load_addressed(db, call)
+            async with self._database.shared_transaction() as db:
+                stack, row = await self._load_from_path(db, call)
                 paused = await _paused_retired(db, stack["id"], row["name"])
                 hook = str(payload["unset_hook"])
                 for target in [
@@ -207,7 +213,7 @@ class Resources:
                     await self._clear_hook(db, stack, target, hook)
             return
         async with self._database.read() as db:
-            _, row = await self._load_addressed(db, call)
+            _, row = await self._load_from_path(db, call)
         await self._deliver_signal(row, payload)
 
     async def _clear_hook(self, db: Connection, stack: Row, row: Row, hook: str) -> None:
@@ -230,21 +236,25 @@ class Resources:
         async with self._database.read() as db:
             row = await rows.by_id(db, stacks.RESOURCES, call.variables["resource_id"])
             project_query = sa.select(stacks.TABLE.c.project_id)
-            project_query = project_query.where(stacks.TABLE.c.id == (row["stack_id"] if row else ""))
+            project_query = project_query.where(
+                stacks.TABLE.c.id == (row["stack_id"] if row else "")
+            )
             # Queue the guest's request under its own project.
-            ASKER.set(str((await db.execute(project_query)).scalar()))
+            REQUESTER.set(str((await db.execute(project_query)).scalar()))
         if row is None or not wait_conditions.secret_matches(row, call.variables["secret"]):
             text = f"The Resource ({call.variables['resource_id'][:80]}) could not be found."
             raise StackFault(404, "EntityNotFound", text)
         return row
 
-    async def read(self, call: ApiRequest) -> dict[str, Any]:
+    async def read_by_secret(self, call: ApiRequest) -> dict[str, Any]:
         """Return a guest's instructions, authorized by the secret in the URL."""
         row = await self._load_by_secret(call)
         async with self._database.read() as db:
             stack = await stacks.get(db, row["stack_id"])
             context = ResourceContext(self._service, stack, row, row["properties"])
-            return await resource_type_of(row["resolved_type"], row["name"]).read(db, context)
+            return await resource_type_of(row["resolved_type"], row["name"]).guest_document(
+                db, context
+            )
 
     async def signal_by_secret(self, call: ApiRequest) -> None:
         """Send a signal to a resource, authorized by the secret in the URL."""
@@ -265,7 +275,7 @@ class Resources:
             resource["data"], payload
         )
         masked_reason = await self._service.offload(stacks.without_hidden, stack, reason)
-        async with self._database.together() as db:
+        async with self._database.shared_transaction() as db:
             row = await rows.by_id(db, stacks.RESOURCES, resource["id"])
             if row is None:
                 raise StackFault(404, "EntityNotFound", f"{resource['name']} was just deleted.")
@@ -273,10 +283,13 @@ class Resources:
                 db, row, payload, "" if masked_reason == reason else masked_reason
             )
 
-    async def _apply_signal(self, db: Connection, row: Row, payload: Row, masked_reason: str) -> None:
+    async def _apply_signal(
+        self, db: Connection, row: Row, payload: Row, masked_reason: str
+    ) -> None:
         """Apply a signal to a resource, record an event and wake the stack's worker.
 
-        A non-empty `masked_reason` replaces the event's reason. Raises Fault 400 for an invalid signal.
+        A non-empty `masked_reason` replaces the event's reason. Raises Fault 400 for an invalid
+        signal.
         """
         stack = await stacks.get(db, row["stack_id"])
         resource_type = resource_type_of(row["resolved_type"], row["name"])
@@ -299,8 +312,11 @@ class Resources:
 
         With `nested_depth`, events of nested stacks are included, even of deleted ones.
         """
-        depth, event_columns = _number(call, "nested_depth", 0, stacks.DEPTH_MAX), stacks.EVENTS.c
-        limit = _number(call, "limit", EVENTS_LISTED_MAX, EVENTS_LISTED_MAX)
+        depth, event_columns = (
+            _integer_param(call, "nested_depth", 0, stacks.DEPTH_MAX),
+            stacks.EVENTS.c,
+        )
+        limit = _integer_param(call, "limit", EVENTS_LISTED_MAX, EVENTS_LISTED_MAX)
         order, descending = _order(call, is_nested=bool(depth))
         conditions: list[sa.ColumnElement[bool]] = [
             event_columns[name].in_(values)
@@ -318,7 +334,9 @@ class Resources:
                 )
                 if last is not None:
                     sort_key, marker_key = sa.tuple_(*order), tuple(last.values())
-                    conditions.append(sort_key < marker_key if descending else sort_key > marker_key)
+                    conditions.append(
+                        sort_key < marker_key if descending else sort_key > marker_key
+                    )
                 elif descending:  # The marker event was purged, and so were all older events.
                     return {"events": []}
             statement = sa.select(stacks.EVENTS).where(in_tree, *conditions).limit(limit)
@@ -332,11 +350,17 @@ class Resources:
         # Heat's client builds the path of a nested stack from the name in this field.
         for row in event_rows:
             is_create_start = (row["action"], row["status"]) == (stacks.CREATE, stacks.IN_PROGRESS)
-            if is_create_start and row["physical_id"] != row["stack_id"] and row["physical_id"] in by_id:
+            if (
+                is_create_start
+                and row["physical_id"] != row["stack_id"]
+                and row["physical_id"] in by_id
+            ):
                 row["physical_id"] = by_id[row["physical_id"]]["name"]
         extra_links = [{"href": view.url(call, root), "rel": "root_stack"}] if depth else []
         return {
-            "events": [view.event(call, by_id[row["stack_id"]], row, *extra_links) for row in event_rows]
+            "events": [
+                view.event(call, by_id[row["stack_id"]], row, *extra_links) for row in event_rows
+            ]
         }
 
     async def event(self, call: ApiRequest) -> dict[str, Any]:
@@ -354,7 +378,7 @@ class Resources:
             }
         }
 
-    async def act(self, call: ApiRequest) -> ApiResponse:
+    async def run_action(self, call: ApiRequest) -> ApiResponse:
         """Run a stack action: check, suspend, resume, or cancel with or without rollback."""
         if len(call.body) != 1:
             raise bad_request("Action specified must be exactly one of " + ", ".join(ACTIONS))
@@ -371,14 +395,14 @@ class Resources:
                     call.identity, row["project_id"]
                 ):
                     columns["definition"] = {**columns["definition"], "admins": ()}
-                await self._stop(db, row, columns)
+                await self._cancel_action(db, row, columns)
             if columns:
                 columns |= {"revision": row["revision"] + 1, "started_us": self._service.now_us()}
-                row = await stacks.change(db, self._service, row, **columns)
+                row = await stacks.update_stack(db, self._service, row, **columns)
                 await stacks.enqueue(db, self._service, row)
         return ApiResponse(None)
 
-    async def _stop(self, db: Connection, row: Row, columns: Row) -> None:
+    async def _cancel_action(self, db: Connection, row: Row, columns: Row) -> None:
         """Stop the work of a cancelled action. `columns` holds the stack's new values."""
         if row["action"] == stacks.SNAPSHOT:
             await snapshots.end(db, self._service, row, stacks.FAILED, columns["reason"])
@@ -405,14 +429,17 @@ class Resources:
             resource_columns.stack_id.in_(stacks.tree(stack_id)), *being_deleted
         )
         for resource in await rows.fetch_all(db, deleting):
-            is_nested_stack = table.id == resource["physical_id"], table.owner_id == resource["stack_id"]
+            is_nested_stack = (
+                table.id == resource["physical_id"],
+                table.owner_id == resource["stack_id"],
+            )
             nested = await rows.fetch_one(db, stacks.TABLE.select().where(*is_nested_stack))
             if resource_type_of(resource["resolved_type"], resource["name"]).only_waits and not (
                 nested and nested["deleted_us"]
             ):
                 await rows.update(db, stacks.RESOURCES, resource["id"], interrupted)
             if nested is not None and nested["status"] == stacks.IN_PROGRESS:
-                await stacks.change(
+                await stacks.update_stack(
                     db, self._service, nested, **interrupted, revision=nested["revision"] + 1
                 )
                 await stacks.interrupt(db, self._service, nested["id"])
@@ -455,7 +482,7 @@ def _visible(resources: list[Row]) -> list[Row]:
 def _signal_data(call: ApiRequest) -> Row:
     """Return the signal's data. Clients send `null` or no body for none. Raises Fault 400."""
     try:
-        payload = decoded(call.raw) if call.raw.strip() else None
+        payload = decode_json(call.raw) if call.raw.strip() else None
     except ValueError:
         raise bad_request("Signal data is not JSON.") from None
     if payload is not None and not isinstance(payload, dict):
@@ -480,7 +507,7 @@ def _without_values(row: Row) -> Row:
     return {**row, "attributes": hidden_parameters.mask_values(row["attributes"])}
 
 
-def _number(call: ApiRequest, name: str, default: int, maximum: int) -> int:
+def _integer_param(call: ApiRequest, name: str, default: int, maximum: int) -> int:
     """Parse an integer query parameter, capped at `maximum`. Raises Fault 400."""
     raw_value = call.query.get(name) or str(default)
     if not raw_value.isascii() or not raw_value.isdigit() or len(raw_value) > 20:

@@ -14,11 +14,11 @@ from stackd import abandon_adopt, restore
 from stackd.admin_rights import contributing_admins, hides_values_from
 from stackd.api import hidden_parameters
 from stackd.api.lookup import find_stack
-from stackd.api.stack_access import change_owner, check_not_in_progress, check_rights
-from stackd.api.stack_routing import STACK_PATH, limit_nesting
+from stackd.api.stack_access import change_owner, check_not_in_progress, require_unrestricted
+from stackd.api.stack_routing import STACK_PATH, reject_deep_nesting
 from stackd.api.stack_validation import validate_stack
 from stackd.api.view import masked
-from stackd.cloudformation.template import is_amazon
+from stackd.cloudformation.template import is_cloudformation
 from stackd.db import snapshots, stacks
 from stackd.db.software_configs import time_text
 from stackd.engine import rollback
@@ -51,12 +51,12 @@ class Snapshots:
                 "POST",
                 f"{item_path}/restore",
                 "stacks:restore_snapshot",
-                limit_nesting(self.restore),
+                reject_deep_nesting(self.restore),
                 202,
             ),
         ]
 
-    async def _load_addressed(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
+    async def _load_from_path(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """Return the stack and snapshot named in the path. Raises Fault 404."""
         stack, name = await find_stack(db, call), call.variables["snapshot_id"]
         row = await rows.by_id(db, snapshots.TABLE, name)
@@ -68,13 +68,13 @@ class Snapshots:
     async def index(self, call: ApiRequest) -> dict[str, Any]:
         """List a stack's snapshots without their data."""
         async with self._database.read() as db:
-            snapshot_rows = await snapshots.of_stack(db, (await find_stack(db, call))["id"])
+            snapshot_rows = await snapshots.list_for_stack(db, (await find_stack(db, call))["id"])
         return {"snapshots": [render_snapshot({**row, "data": None}) for row in snapshot_rows]}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Return one snapshot with its data."""
         async with self._database.read() as db:
-            stack, row = await self._load_addressed(db, call)
+            stack, row = await self._load_from_path(db, call)
         if row["data"] and hides_values_from(row["data"], call.identity, stack["project_id"]):
             member_data = await self._service.offload(
                 hidden_parameters.export_for_member, row["data"]
@@ -86,27 +86,27 @@ class Snapshots:
 
     async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Start a snapshot, which creates server images and volume backups."""
-        check_rights(call)
+        require_unrestricted(call)
         async with self._database.write() as db:
             stack = await find_stack(db, call)
             check_not_in_progress(stack)
             await _check_snapshot_supported(db, stack)
             name = call.body.get("name") or f"snapshot-{stack['name']}"[:255]
             row = await snapshots.begin(db, self._service, stack, name)
-            await self._begin(db, stack, stacks.SNAPSHOT)
+            await self._start_action(db, stack, stacks.SNAPSHOT)
         return render_snapshot(row)
 
-    async def _begin(self, db: Connection, stack: Row, action: str, **columns: Any) -> None:
+    async def _start_action(self, db: Connection, stack: Row, action: str, **columns: Any) -> None:
         columns |= {"action": action, "status": stacks.IN_PROGRESS}
         columns |= {"revision": stack["revision"] + 1, "started_us": self._service.now_us()}
         columns["reason"] = f"Stack {action} started"
-        stack = await stacks.change(db, self._service, stack, **columns)
+        stack = await stacks.update_stack(db, self._service, stack, **columns)
         await stacks.enqueue(db, self._service, stack)
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete a snapshot with its images and backups."""
-        async with self._database.together() as db:
-            stack, row = await self._load_addressed(db, call)
+        async with self._database.shared_transaction() as db:
+            stack, row = await self._load_from_path(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(409, "ActionInProgress", "The snapshot is still in progress.")
             if row["id"] == restore.order_of(stack["previous_definition"]).get("id"):
@@ -114,16 +114,16 @@ class Snapshots:
             if row["id"] == restore.order_of(stack["definition"]).get("id"):
                 check_not_in_progress(stack)
                 await rollback.restore_replaced(
-                    db, stack["id"], lambda new, _: restore.is_unready(new)
+                    db, stack["id"], lambda new, _: restore.is_half_created(new)
                 )
-                await snapshots.end_restoration(db, stack["id"])
+                await snapshots.end_restore(db, stack["id"])
             await snapshots.remove(db, self._service, stack, row)
 
     async def restore(self, call: ApiRequest) -> ApiResponse:
         """Start restoring the stack from a snapshot."""
-        check_rights(call)
+        require_unrestricted(call)
         async with self._database.read() as db:
-            stack, row = await self._load_addressed(db, call)
+            stack, row = await self._load_from_path(db, call)
         if row["status"] != stacks.COMPLETE:
             raise StackFault(400, "RestoreNotPossible", "The snapshot is not complete.")
         admins = contributing_admins(
@@ -132,7 +132,7 @@ class Snapshots:
         definition = {name: row["data"][name] for name in abandon_adopt.DEFINITION_FIELDS}
         definition |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
         definition |= {"admins": admins, "region": self._service.region}
-        definition["restoring"] = restore.order(row, self._service.new_id())
+        definition["restoring"] = restore.build_order(row, self._service.new_id())
         try:
             await self._service.offload(
                 validate_stack, self._service, {**stack, "definition": definition}
@@ -140,28 +140,32 @@ class Snapshots:
         except TemplateFault as error:
             raise invalid(error) from None
         async with self._database.write() as db:
-            stack, _ = await self._load_addressed(db, call)
+            stack, _ = await self._load_from_path(db, call)
             check_not_in_progress(stack)
             if stack["action"] == stacks.SUSPEND:  # A suspended server cannot be rebuilt.
-                message = "Restoring a stack when it is suspended is not supported: resume it first."
+                message = (
+                    "Restoring a stack when it is suspended is not supported: resume it first."
+                )
                 raise StackFault(400, "NotSupported", message)
             await change_owner(self._service, db, call, stack)
             columns = {
                 "definition": definition,
-                "previous_definition": restore.stopped(stack["definition"]),
+                "previous_definition": restore.without_mark(stack["definition"]),
             }
-            await self._begin(db, stack, stacks.RESTORE, **columns)
+            await self._start_action(db, stack, stacks.RESTORE, **columns)
         return ApiResponse(None)
 
 
 async def _check_snapshot_supported(db: Connection, stack: Row) -> None:
     """Raise Fault 501 if the stack has anything that a snapshot cannot restore."""
     message = ""
-    if is_amazon(stack["definition"]["template"]):
+    if is_cloudformation(stack["definition"]["template"]):
         message = "Snapshots of stacks with CloudFormation templates are not supported"
     for resource in await snapshots.tree_resources(db, stack["id"]):
         if resource["resolved_type"].startswith(UNSUPPORTED_TYPES):
-            message = f"Snapshots of {resource['kind']} are not supported: {resource['name']}"
+            message = (
+                f"Snapshots of {resource['resolved_type']} are not supported: {resource['name']}"
+            )
         if resource["resolved_type"] == "OS::Nova::Server" and creates_volumes(
             resource["properties"]
         ):

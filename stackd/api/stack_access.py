@@ -19,13 +19,15 @@ from stackd.template.definition import (
     without_secrets,
 )
 
-CHANGES = (stacks.CREATE, stacks.UPDATE)
+SUPERSEDABLE_ACTIONS = (stacks.CREATE, stacks.UPDATE)
 
 
 def visible_export(call: ApiRequest, row: Row, exported: Row) -> Row:
     """Return a stack export, masked if the stack hides values from the caller."""
     is_visible = not hides_values_from(row["definition"], call.identity, row["project_id"])
-    return exported if is_visible else view.masked(row, hidden_parameters.export_for_member(exported))
+    return (
+        exported if is_visible else view.masked(row, hidden_parameters.export_for_member(exported))
+    )
 
 
 def masked_error(call: ApiRequest, row: Row, error: Refused) -> StackFault:
@@ -35,13 +37,13 @@ def masked_error(call: ApiRequest, row: Row, error: Refused) -> StackFault:
     return StackFault(400, error.code, without_secrets(error.message, secrets))
 
 
-def check_change(row: Row) -> bool:
+def check_updatable(row: Row) -> bool:
     """Return True if a create or update is in progress, which a new update supersedes.
 
     Raises:
         Fault: 400 if the stack is suspended, or 409 if another action is in progress.
     """
-    supersedes = row["status"] == stacks.IN_PROGRESS and row["action"] in CHANGES
+    supersedes = row["status"] == stacks.IN_PROGRESS and row["action"] in SUPERSEDABLE_ACTIONS
     if not supersedes:
         check_not_in_progress(row)
     if (row["action"], row["status"]) == (stacks.SUSPEND, stacks.COMPLETE):
@@ -50,7 +52,7 @@ def check_change(row: Row) -> bool:
     return supersedes
 
 
-def check_rights(call: ApiRequest) -> None:
+def require_unrestricted(call: ApiRequest) -> None:
     """Raise Fault 403 for a trust or a credential with access rules.
 
     A stack continues with full member rights, which a restricted credential must not grant.

@@ -17,7 +17,7 @@ STACK_PATH = STACKS_PATH + "/{stack_name}/{stack_id}"
 BODY_BYTES_MAX = 4 << 20  # A template with all of its files.
 
 
-BY_NAME = {  # Subpaths and methods that redirect from a path without the stack ID.
+REDIRECTED_SUBPATHS = {  # Subpaths and methods that redirect from a path without the stack ID.
     "": "GET PUT PATCH DELETE POST",
     "/preview": "PUT PATCH",
     "/resources": "GET",
@@ -31,7 +31,7 @@ BY_NAME = {  # Subpaths and methods that redirect from a path without the stack 
 }
 
 
-def limit_nesting(
+def reject_deep_nesting(
     handler: Callable[[ApiRequest], Awaitable[T]],
 ) -> Callable[[ApiRequest], Awaitable[T]]:
     """Wrap a handler so that input that exceeds the recursion limit returns 400."""
@@ -45,6 +45,6 @@ def limit_nesting(
     return wrapper
 
 
-def rule_of(method: str) -> str:
+def redirect_rule(method: str) -> str:
     """Return the policy rule for a redirect. Write methods require update permission."""
     return "stacks:lookup" if method == "GET" else "stacks:update"

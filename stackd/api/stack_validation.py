@@ -14,7 +14,7 @@ from stackd.template.definition import (
     ResolvedTemplate,
     StackDefinition,
 )
-from stackd.validation.nested import check_all
+from stackd.validation.nested import validate_tree
 
 
 def stored_definition(definition: StackDefinition, resolved: ResolvedTemplate) -> Row:
@@ -29,7 +29,7 @@ def stored_definition(definition: StackDefinition, resolved: ResolvedTemplate) -
 def validate_stack(service: Service, row: Row) -> ResolvedTemplate:
     """Resolve a stack's template and validate all resources. Raises TemplateFault."""
     resolved = stacks.resolve_template(row)
-    check_all(service, row, resolved)
+    validate_tree(service, row, resolved)
     return resolved
 
 

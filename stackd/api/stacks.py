@@ -24,25 +24,25 @@ from core.sql.rows import Row
 from stackd import abandon_adopt, custom_constraints, quota, restore, sources
 from stackd.admin_rights import contributing_admins, hides_values_from
 from stackd.api import hidden_parameters, view
-from stackd.api.consoles import with_consoles
+from stackd.api.consoles import with_console_urls
 from stackd.api.lookup import find_stack, require_own_project, stack_owner
 from stackd.api.stack_access import (
     change_owner,
-    check_change,
     check_not_in_progress,
-    check_rights,
+    check_updatable,
     masked_error,
     new_owner_columns,
+    require_unrestricted,
     visible_export,
 )
 from stackd.api.stack_listing import has_tags, list_conditions, list_order, list_page
 from stackd.api.stack_routing import (
     BODY_BYTES_MAX,
-    BY_NAME,
+    REDIRECTED_SUBPATHS,
     STACK_PATH,
     STACKS_PATH,
-    limit_nesting,
-    rule_of,
+    redirect_rule,
+    reject_deep_nesting,
 )
 from stackd.api.stack_validation import parse_tags, stored_definition, validate_stack
 from stackd.db import exports, snapshots, stacks
@@ -62,18 +62,18 @@ from stackd.template.masking import HIDDEN
 from stackd.template.parameters import check_immutable
 from stackd.validation import preview
 from stackd.validation.outline import PLACEHOLDER_ID, ResourceBudget, outline
-from stackd.validation.preview_nested import check_update_supported, levels
+from stackd.validation.preview_nested import check_update_supported, preview_tree
 
 NAME = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
-TIMEOUT_MIN_MAX = 1440
+TIMEOUT_MINUTES_MAX = 1440
 REQUEST_BODY = ObjectSchema(
     {
         "stack_name": text(1, 255),
-        "timeout_mins": nullable(integer(1, TIMEOUT_MIN_MAX)),
+        "timeout_mins": nullable(integer(1, TIMEOUT_MINUTES_MAX)),
         "disable_rollback": nullable(boolean),
     }
 )
-SOURCES = {
+SOURCE_FIELDS = {
     "template",
     "template_url",
     "files",
@@ -107,7 +107,7 @@ class Stacks:
                 method,
                 path,
                 f"stacks:{rule}",
-                limit_nesting(handler),
+                reject_deep_nesting(handler),
                 success,
                 body,
                 body_bytes_max=BODY_BYTES_MAX,
@@ -115,9 +115,13 @@ class Stacks:
 
         redirects = [
             Route(
-                method, f"{STACKS_PATH}/{{stack_name}}{subpath}", rule_of(method), self.redirect, 302
+                method,
+                f"{STACKS_PATH}/{{stack_name}}{subpath}",
+                redirect_rule(method),
+                self.redirect,
+                302,
             )
-            for subpath, methods in BY_NAME.items()
+            for subpath, methods in REDIRECTED_SUBPATHS.items()
             for method in methods.split()
         ]
         return [
@@ -235,7 +239,7 @@ class Stacks:
     async def _new_stack(self, call: ApiRequest, body: Row) -> tuple[Row, ResolvedTemplate]:
         """Return a validated new stack row and its resolved template. Raises Fault 400."""
         require_own_project(call)
-        check_rights(call)
+        require_unrestricted(call)
         identity = call.identity
         name = str(body.get("stack_name") or "")
         if not NAME.fullmatch(name):
@@ -289,7 +293,9 @@ class Stacks:
         stack_outputs = NO_OUTPUTS
         if resolved is not None and not row["deleted_us"]:
             stack_outputs = await self._outputs(call, row, resolved)
-        document = await self._service.offload(view.render_stack, call, row, resolved, stack_outputs)
+        document = await self._service.offload(
+            view.render_stack, call, row, resolved, stack_outputs
+        )
         if is_withheld and resolved is not None:
             document["parameters"] |= hidden_parameters.mask_values(resolved.parameters)
         return {"stack": document}
@@ -301,7 +307,9 @@ class Stacks:
         stacks.require_root_stack(row)
         body = call.body
         stored = row["definition"]
-        if SOURCES & body.keys() and hides_values_from(stored, call.identity, row["project_id"]):
+        if SOURCE_FIELDS & body.keys() and hides_values_from(
+            stored, call.identity, row["project_id"]
+        ):
             # A member's template could output the hidden values.
             stored = await self._service.offload(
                 view.masked,
@@ -319,8 +327,12 @@ class Stacks:
                 for part in abandon_adopt.DEFINITION_FIELDS
             )
             # An update that changes nothing else resumes a failed restore.
-            base_definition = row["definition"] if patch and is_same else restore.stopped(row["definition"])
-            requested = msgspec.structs.replace(requested, restoring=restore.order_of(base_definition))
+            base_definition = (
+                row["definition"] if patch and is_same else restore.without_mark(row["definition"])
+            )
+            requested = msgspec.structs.replace(
+                requested, restoring=restore.order_of(base_definition)
+            )
             updated_row = {**row, "definition": msgspec.to_builtins(requested)}
             resolved = await self._service.offload(validate_stack, self._service, updated_row)
             if (before := await self._service.offload(view.resolve_or_none, row)) is not None:
@@ -347,10 +359,10 @@ class Stacks:
         """
         # With `converge`, other services are queried, as in a real update.
         if call.body.get("converge"):
-            check_rights(call)
+            require_unrestricted(call)
         async with self._database.read() as db:
             row = await find_stack(db, call)
-            resource_rows = await stacks.resources_of(db, row["id"])
+            resource_rows = await stacks.list_resources(db, row["id"])
             owner_columns = await new_owner_columns(self._service, db, call, row)
             is_withheld = await hidden_parameters.must_withhold(db, call, row)
         if row["deleted_us"]:
@@ -363,14 +375,16 @@ class Stacks:
                 "action": stacks.UPDATE,
                 "definition": change.definition,
             }
-            top_level, *nested_levels = await levels(self._service, updated_row, ResourceBudget())
+            top_level, *nested_levels = await preview_tree(
+                self._service, updated_row, ResourceBudget()
+            )
         except Refused as error:
             raise await self._service.offload(masked_error, call, row, error) from None
-        resource_changes = await self._service.offload(view.changes, *top_level)
+        resource_changes = await self._service.offload(view.masked_changes, *top_level)
         for nested, changes in nested_levels if call.query.flag("show_nested") else ():
             location = {"stack_name": nested["name"], "parent_resource": nested["parent_resource"]}
             for change_type, entries in (
-                await self._service.offload(view.changes, nested, changes)
+                await self._service.offload(view.masked_changes, nested, changes)
             ).items():
                 resource_changes[change_type] += [entry | location for entry in entries]
         for entry in itertools.chain(*resource_changes.values()) if is_withheld else ():
@@ -380,11 +394,11 @@ class Stacks:
 
     async def update(self, call: ApiRequest) -> ApiResponse:
         """Start a stack update, storing the previous definition for rollback."""
-        check_rights(call)
+        require_unrestricted(call)
         async with self._database.read() as db:
             row = await find_stack(db, call)
-            check_change(row)
-            resource_rows = await stacks.resources_of(db, row["id"])
+            check_updatable(row)
+            resource_rows = await stacks.list_resources(db, row["id"])
             owner_columns = await new_owner_columns(self._service, db, call, row)
         change = await self._requested_change(call, row, resource_rows)
         try:
@@ -399,25 +413,27 @@ class Stacks:
             raise await self._service.offload(masked_error, call, row, error) from None
         async with self._database.write() as db:
             before, row = row, await find_stack(db, call)
-            supersedes = check_change(row)
+            supersedes = check_updatable(row)
             previous = (
                 row["previous_definition"]
                 if supersedes and row["previous_definition"]
                 else row["definition"]
             )
-            restore_changed = restore.order_of(row["definition"]) != restore.order_of(before["definition"])
+            restore_changed = restore.order_of(row["definition"]) != restore.order_of(
+                before["definition"]
+            )
             if row["revision"] != before["revision"] or restore_changed:
                 raise StackFault(
                     409, "ActionInProgress", f"Stack {row['name']} was modified concurrently."
                 )
-            await exports.check_free(db, row, change.exported)
+            await exports.check_not_imported(db, row, change.exported)
             now_us, body = self._service.now_us(), call.body
             # A stack in INIT has only a change set, so its first update creates it.
             is_new = row["action"] == stacks.INIT
             action = stacks.CREATE if is_new else stacks.UPDATE
             columns: Row = {
                 "definition": change.definition,
-                "previous_definition": None if is_new else restore.stopped(previous),
+                "previous_definition": None if is_new else restore.without_mark(previous),
                 "action": action,
                 "status": stacks.IN_PROGRESS,
                 "reason": f"Stack {action} started",
@@ -436,20 +452,20 @@ class Stacks:
                 await quota.check(db, row["project_id"], grown_bytes)
             await change_owner(self._service, db, call, row)
             await stacks.enqueue(
-                db, self._service, await stacks.change(db, self._service, row, **columns)
+                db, self._service, await stacks.update_stack(db, self._service, row, **columns)
             )
         return ApiResponse(None)
 
     async def delete(self, call: ApiRequest) -> None:
         """Start deleting a stack and its resources, superseding any action in progress."""
-        check_rights(call)
+        require_unrestricted(call)
         async with self._database.write() as db:
             row = await find_stack(db, call)
             if row["deleted_us"]:
                 raise stacks.not_found(row["id"])
             if row["action"] == stacks.DELETE and row["status"] == stacks.IN_PROGRESS:
                 return
-            await exports.check_free(db, row)
+            await exports.check_not_imported(db, row)
             columns: Row = {
                 "action": stacks.DELETE,
                 "status": stacks.IN_PROGRESS,
@@ -465,7 +481,7 @@ class Stacks:
                 )
             await change_owner(self._service, db, call, row)
             await stacks.enqueue(
-                db, self._service, await stacks.change(db, self._service, row, **columns)
+                db, self._service, await stacks.update_stack(db, self._service, row, **columns)
             )
 
     async def export(self, call: ApiRequest) -> Row:
@@ -480,14 +496,14 @@ class Stacks:
 
     async def abandon(self, call: ApiRequest) -> Row:
         """Export the stack and delete it, leaving its physical resources in place."""
-        check_rights(call)
+        require_unrestricted(call)
         async with self._database.write() as db:
             row = await find_stack(db, call)
             check_not_in_progress(row)
             if row["owner_id"] is not None:
                 message = f"{row['name']} is within a stack: abandon the root stack instead"
                 raise StackFault(409, "ActionInProgress", message)
-            await exports.check_free(db, row)
+            await exports.check_not_imported(db, row)
             exported = await abandon_adopt.export_stack(db, row)
             await abandon_adopt.abandon_stack(db, self._service, row)
         return await self._service.offload(visible_export, call, row, exported)
@@ -496,7 +512,7 @@ class Stacks:
         """Return the stack's template."""
         async with self._database.read() as db:
             row = await find_stack(db, call)
-            raw_template = await hidden_parameters.template(db, call, row)
+            raw_template = await hidden_parameters.masked_template_of(db, call, row)
         return await self._service.offload(view.masked, row, raw_template)
 
     async def environment(self, call: ApiRequest) -> dict[str, Any]:
@@ -511,7 +527,9 @@ class Stacks:
         hidden = {*document["parameters"], *document["parameter_defaults"]}
         if resolved is not None and not is_withheld:
             also_hidden = (
-                hidden - resolved.parameters.keys() if hidden_parameters.is_read_only(call) else set()
+                hidden - resolved.parameters.keys()
+                if hidden_parameters.is_read_only(call)
+                else set()
             )
             if hides_values_from(row["definition"], call.identity, row["project_id"]):
                 also_hidden = {
@@ -529,7 +547,7 @@ class Stacks:
 
     async def files(self, call: ApiRequest) -> dict[str, str]:
         """Return the stack's files."""
-        files = dict((await self._row(call))["definition"]["files"])
+        files = dict((await self._load_stack(call))["definition"]["files"])
         if hidden_parameters.is_read_only(call):
             return await self._service.offload(hidden_parameters.files_without_defaults, files)
         return files
@@ -540,12 +558,12 @@ class Stacks:
             row = await find_stack(db, call)
             return row, await hidden_parameters.may_derive_from_hidden(db, call, row)
 
-    async def _row(self, call: ApiRequest) -> Row:
+    async def _load_stack(self, call: ApiRequest) -> Row:
         async with self._database.read() as db:
             return await find_stack(db, call)
 
     async def _load_outputs(self, call: ApiRequest) -> tuple[ResolvedTemplate, stacks.Outputs]:
-        row = await self._row(call)
+        row = await self._load_stack(call)
         resolved = await self._service.offload(stacks.resolve_template, row)
         return resolved, await self._outputs(call, row, resolved)
 
@@ -555,8 +573,8 @@ class Stacks:
         if not resolved.template.outputs:
             return NO_OUTPUTS
         async with self._database.read() as db:
-            resource_rows = await stacks.resources_of(db, row["id"])
-        resource_rows = await with_consoles(self._service, call, resolved, resource_rows)
+            resource_rows = await stacks.list_resources(db, row["id"])
+        resource_rows = await with_console_urls(self._service, call, resolved, resource_rows)
         stack_outputs = await self._service.offload(stacks.outputs_of, resolved, resource_rows)
         if hidden_parameters.is_read_only(call) or hides_values_from(
             row["definition"], call.identity, row["project_id"]

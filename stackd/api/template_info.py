@@ -16,7 +16,7 @@ from core.sql.rows import Row
 from stackd import custom_constraints, sources
 from stackd.admin_rights import contributing_admins
 from stackd.api.lookup import require_own_project, stack_owner
-from stackd.api.stack_routing import BODY_BYTES_MAX, limit_nesting
+from stackd.api.stack_routing import BODY_BYTES_MAX, reject_deep_nesting
 from stackd.cloudformation.template import VERSIONS as AMAZON_VERSIONS
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
@@ -38,7 +38,7 @@ from stackd.template.languages import parse_template, template_version
 from stackd.template.parameters import is_missing, range_bounds
 from stackd.template.pattern import matches_pattern
 from stackd.template.resolver import Function
-from stackd.template.yaql_client import Expressions
+from stackd.template.yaql_client import YaqlEvaluator
 from stackd.validation import nested as check_within
 from stackd.validation.outline import PLACEHOLDER_ID, ResourceBudget, resolve_nested
 
@@ -71,23 +71,29 @@ class TemplateInfo:
                 "POST",
                 f"{base_path}/validate",
                 "stacks:validate_template",
-                limit_nesting(self.validate),
+                reject_deep_nesting(self.validate),
                 200,
                 any_object,
                 body_bytes_max=BODY_BYTES_MAX,
             ),
             Route("GET", f"{base_path}/resource_types", "stacks:list_resource_types", self.types),
             Route(
-                "GET", f"{base_path}/resource_types/{{type_name}}", "stacks:resource_schema", self.schema
+                "GET",
+                f"{base_path}/resource_types/{{type_name}}",
+                "stacks:resource_schema",
+                self.schema,
             ),
             Route(
                 "GET",
                 f"{base_path}/resource_types/{{type_name}}/template",
                 "stacks:generate_template",
-                self.example,
+                self.generate_template,
             ),
             Route(
-                "GET", f"{base_path}/template_versions", "stacks:list_template_versions", self.versions
+                "GET",
+                f"{base_path}/template_versions",
+                "stacks:list_template_versions",
+                self.versions,
             ),
             Route(
                 "GET",
@@ -96,7 +102,7 @@ class TemplateInfo:
                 self.functions,
             ),
             Route("GET", f"{base_path}/services", "service:index", self.services),
-            Route("GET", f"{base_path}/build_info", "build_info:build_info", self.build),
+            Route("GET", f"{base_path}/build_info", "build_info:build_info", self.build_info),
         ]
 
     async def validate(self, call: ApiRequest) -> dict[str, Any]:
@@ -110,7 +116,9 @@ class TemplateInfo:
             definition, _ = await sources.definition_from_request(
                 self._service, stack_owner(call), call.body
             )
-            result, resolved = await self._service.offload(self._validate, call, definition, warning_codes)
+            result, resolved = await self._service.offload(
+                self._validate, call, definition, warning_codes
+            )
             admins = contributing_admins(call.identity, call.identity.project_id)
             stack = {**stack_owner(call), "action": stacks.INIT, "definition": {"admins": admins}}
             supplied = {
@@ -148,7 +156,9 @@ class TemplateInfo:
                 "project_id": call.identity.project_id,
             }
             pseudo_parameters = stacks.pseudo_parameters(placeholder_row)
-            resolved = ResolvedTemplate(definition, pseudo_parameters, evaluate=Expressions(), unknown=unknown)
+            resolved = ResolvedTemplate(
+                definition, pseudo_parameters, evaluate=YaqlEvaluator(), unknown=unknown
+            )
             stack = {**placeholder_row, "definition": msgspec.to_builtins(definition)}
             warnings = check_within.validate(self._service, stack, resolved, warning_codes)
         except TemplateFault as error:
@@ -168,7 +178,9 @@ class TemplateInfo:
             result["Warnings"] = list(warnings.values())
         if call.query.flag("show_nested"):
             try:
-                nested = self._nested(stack, resolved, ResourceBudget(), stacks.DEPTH_MAX, warning_codes)
+                nested = self._nested_parameters(
+                    stack, resolved, ResourceBudget(), stacks.DEPTH_MAX, warning_codes
+                )
             except TemplateFault as error:
                 raise invalid(error) from None
             if nested:
@@ -181,7 +193,7 @@ class TemplateInfo:
         }
         return result, resolved
 
-    def _nested(
+    def _nested_parameters(
         self,
         stack: Row,
         resolved: ResolvedTemplate,
@@ -205,7 +217,9 @@ class TemplateInfo:
             description = _describe_parameters(
                 nested_template.template, row["definition"]["environment"]["parameters"]
             )
-            if nested := self._nested(row, nested_template, budget, depth - 1, warning_codes):
+            if nested := self._nested_parameters(
+                row, nested_template, budget, depth - 1, warning_codes
+            ):
                 description["NestedParameters"] = nested
             result[name] = {**description, "Type": resource.type}
         return result
@@ -217,7 +231,7 @@ class TemplateInfo:
         if len(pattern) > NAME_CHARS:
             raise bad_request(f"The name is longer than {NAME_CHARS} characters.")
         try:
-            names = await self._service.offload(_types_like, pattern)
+            names = await self._service.offload(_matching_types, pattern)
         except TemplateFault as error:
             raise invalid(error) from None
         if call.query.get("support_status") not in {None, SUPPORTED}:
@@ -247,9 +261,12 @@ class TemplateInfo:
         resource_type = self._resource_type(call)
         return {
             "resource_type": call.variables["type_name"],
-            "properties": _properties(resource_type.template_properties or resource_type.properties),
+            "properties": _properties(
+                resource_type.template_properties or resource_type.properties
+            ),
             "attributes": {
-                name: {"description": description} for name, description in resource_type.attributes.items()
+                name: {"description": description}
+                for name, description in resource_type.attributes.items()
             },
             "support_status": {
                 "status": SUPPORTED,
@@ -260,7 +277,7 @@ class TemplateInfo:
             "description": resource_type.__doc__ or "",
         }
 
-    async def example(self, call: ApiRequest) -> dict[str, Any]:
+    async def generate_template(self, call: ApiRequest) -> dict[str, Any]:
         """Generate a template with one resource whose properties are parameters."""
         resource_type, name = self._resource_type(call), call.variables["type_name"]
         short_name = name.rpartition(":")[2]
@@ -359,7 +376,7 @@ class TemplateInfo:
         engine |= {"created_at": now, "updated_at": now, "deleted_at": None, "report_interval": 60}
         return {"services": [engine]}
 
-    async def build(self, call: ApiRequest) -> dict[str, Any]:
+    async def build_info(self, call: ApiRequest) -> dict[str, Any]:
         """Return the API and engine release numbers."""
         require_own_project(call)
         return {"api": {"revision": "0.1.0"}, "engine": {"revision": "0.1.0"}}
@@ -377,7 +394,7 @@ def _ignored_errors(call: ApiRequest) -> frozenset[str]:
     return WARNING_CODES | {unsupported.UNAVAILABLE} if codes else WARNING_CODES
 
 
-def _types_like(pattern: str) -> list[str]:
+def _matching_types(pattern: str) -> list[str]:
     """Return the resource type names that contain a pattern. Raises TemplateFault."""
     return sorted(
         name for name in RESOURCE_TYPES if matches_pattern(f"(?i).*(?:{pattern}).*", name, "name")
@@ -411,7 +428,9 @@ def _describe_parameters(template: Template, supplied: Mapping[str, Any]) -> dic
         constraints = schema.get("constraints") or ()
         for constraint in constraints:
             entry |= _constraint(constraint)
-        if description := [str(item["description"]) for item in constraints if item.get("description")]:
+        if description := [
+            str(item["description"]) for item in constraints if item.get("description")
+        ]:
             entry["ConstraintDescription"] = " ".join(description)
         result["Parameters"][name] = entry
     return result

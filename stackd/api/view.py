@@ -18,7 +18,7 @@ from stackd.db.software_configs import time_text
 from stackd.fault import TemplateFault
 from stackd.resources.amazon_user import ACCESS_KEY
 from stackd.resources.base import physical_resource_name
-from stackd.resources.nested import Nested
+from stackd.resources.nested import NestedStack
 from stackd.resources.registry import resource_type_of
 from stackd.service import Service
 from stackd.template import masking
@@ -27,29 +27,34 @@ from stackd.template.hot import Output
 from stackd.template.masking import HIDDEN
 from stackd.validation.preview import Changes
 
-SIGNAL = r"rsw1\.[\w=-]+"
+SIGNAL_KEY_PATTERN = r"rsw1\.[\w=-]+"
 
 
-async def render_outputs(service: Service, call: ApiRequest, value: Any) -> Any:
+async def mask_credentials(service: Service, call: ApiRequest, value: Any) -> Any:
     """Mask signal URLs and bucket access keys if the caller may not send signals."""
     project_id, resources = call.identity.project_id, stacks.RESOURCES
     if call.is_allowed("resource:signal", {"project_id": project_id}):
         return value
     project_stacks = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
-    is_access_key = resources.c.resolved_type == ACCESS_KEY, resources.c.stack_id.in_(project_stacks)
+    is_access_key = (
+        resources.c.resolved_type == ACCESS_KEY,
+        resources.c.stack_id.in_(project_stacks),
+    )
     async with service.database.read() as db:
         key_rows = await rows.fetch_all(db, sa.select(resources.c.data).where(*is_access_key))
     keys = (re.escape(key_row["data"]["key"]) for key_row in key_rows if key_row["data"].get("key"))
-    return await service.offload(masking.masked, value, re.compile("|".join((SIGNAL, *keys))))
+    return await service.offload(
+        masking.masked, value, re.compile("|".join((SIGNAL_KEY_PATTERN, *keys)))
+    )
 
 
-def for_readers(service: Service, handler: Handler) -> Handler:
+def with_masked_credentials(service: Service, handler: Handler) -> Handler:
     """Wrap a handler to mask signal URLs and access keys anywhere in its response."""
 
     async def wrapper(call: ApiRequest) -> Any:
         result = await handler(call)
         is_redirect = isinstance(result, ApiResponse)  # A redirect, which has no body to mask.
-        return result if is_redirect else await render_outputs(service, call, result)
+        return result if is_redirect else await mask_credentials(service, call, result)
 
     return wrapper
 
@@ -71,7 +76,7 @@ def masked(row: Row, value: Any) -> Any:
     return masking.masked(value, masking.SecretMatcher(secrets)) if secrets else value
 
 
-def changes(row: Row, preview: Changes) -> Changes:
+def masked_changes(row: Row, preview: Changes) -> Changes:
     """Mask hidden values in an update preview, leaving its keys unchanged."""
     values = masked(
         row, [[list(entry.values()) for entry in entries] for entries in preview.values()]
@@ -192,7 +197,7 @@ def resource(call: ApiRequest, stack: Row, row: Row, *, detail: bool = False) ->
         ],
     }
     if row["physical_id"] and isinstance(
-        resource_type_of(row["resolved_type"], row["name"]), Nested
+        resource_type_of(row["resolved_type"], row["name"]), NestedStack
     ):
         nested = {
             **stack,

@@ -14,13 +14,21 @@ import msgspec
 import sqlalchemy as sa
 
 from core.api.call import ApiRequest, ApiResponse
-from core.api.query_protocol import FORM, SIGNED, XML, QueryFault, answer, invalid, nested
+from core.api.query_protocol import (
+    COMMON_PARAMETER,
+    FORM,
+    XML,
+    QueryFault,
+    invalid,
+    nested,
+    success_document,
+)
 from core.api.route import OWN, Route
 from core.errors import Refused
 from core.sql import rows
 from core.sql.rows import Row
 from stackd.api import hidden_parameters
-from stackd.api.view import masked, render_outputs, resolve_or_none, text_of
+from stackd.api.view import mask_credentials, masked, resolve_or_none, text_of
 from stackd.cloudformation import change_sets, view
 from stackd.cloudformation.backend import call_orchestration, find_stack, update_stack
 from stackd.cloudformation.change_set_actions import ChangeSetActions
@@ -48,10 +56,10 @@ from stackd.template.value_checks import (
 FORM_BYTES_MAX = 2 << 20
 NAMESPACE = "http://cloudformation.amazonaws.com/doc/2010-05-15/"
 NO_UPDATE = "No updates are to be performed."
-TEMPLATE = {"TemplateBody", "TemplateURL", "UsePreviousTemplate"}
-STACK_PARAMS = {"StackName", "Parameters", "Tags", *TEMPLATE}
+TEMPLATE_PARAMS = {"TemplateBody", "TemplateURL", "UsePreviousTemplate"}
+STACK_PARAMS = {"StackName", "Parameters", "Tags", *TEMPLATE_PARAMS}
 # Client acknowledgements that are accepted and ignored.
-ACKNOWLEDGED = {"Capabilities", "ClientRequestToken"}
+IGNORED_PARAMS = {"Capabilities", "ClientRequestToken"}
 Handler = Callable[[ApiRequest, Params], Awaitable[Mapping[str, Any] | None]]
 
 
@@ -78,14 +86,16 @@ class CloudFormation:
                 "stacks:create",
                 change_set_actions.create_change_set,
                 STACK_PARAMS
-                | ACKNOWLEDGED
+                | IGNORED_PARAMS
                 | {"ChangeSetName", "ChangeSetType", "ClientToken", "Description"}
                 | {"IncludeNestedStacks", "OnStackFailure"},
             ),
             "CreateStack": Operation(
                 "stacks:create",
                 self.create,
-                STACK_PARAMS | ACKNOWLEDGED | {"DisableRollback", "OnFailure", "TimeoutInMinutes"},
+                STACK_PARAMS
+                | IGNORED_PARAMS
+                | {"DisableRollback", "OnFailure", "TimeoutInMinutes"},
             ),
             "DeleteChangeSet": Operation(
                 "stacks:update",
@@ -119,7 +129,7 @@ class CloudFormation:
                 "stacks:template", self.template, {"StackName", "ChangeSetName", "TemplateStage"}
             ),
             "GetTemplateSummary": Operation(
-                "stacks:validate_template", self.summarize, {"StackName", *TEMPLATE}
+                "stacks:validate_template", self.summarize, {"StackName", *TEMPLATE_PARAMS}
             ),
             "ListChangeSets": Operation(
                 "stacks:show", change_set_actions.list_change_sets, {"StackName"}
@@ -129,9 +139,11 @@ class CloudFormation:
             "ListStackResources": Operation("resource:index", self.list_resources, {"StackName"}),
             "ListStacks": Operation("stacks:index", self.list_stacks, {"StackStatusFilter"}),
             "UpdateStack": Operation(
-                "stacks:update", self.update, STACK_PARAMS | ACKNOWLEDGED | {"DisableRollback"}
+                "stacks:update", self.update, STACK_PARAMS | IGNORED_PARAMS | {"DisableRollback"}
             ),
-            "ValidateTemplate": Operation("stacks:validate_template", self.validate, TEMPLATE),
+            "ValidateTemplate": Operation(
+                "stacks:validate_template", self.validate, TEMPLATE_PARAMS
+            ),
         }
 
     def routes(self) -> list[Route]:
@@ -156,7 +168,9 @@ class CloudFormation:
             )
         call.allow(operation.rule, of={"project_id": call.identity.project_id})
         action_params = {
-            name: value for name, value in params.items() if SIGNED.fullmatch(name) is None
+            name: value
+            for name, value in params.items()
+            if COMMON_PARAMETER.fullmatch(name) is None
         }
         for name, value in action_params.items():
             if name not in operation.parameters and value not in ("", [], {}):
@@ -170,8 +184,10 @@ class CloudFormation:
             raise invalid(f"Template error: {error.message}") from None
         except RecursionError:
             raise invalid(TOO_DEEP) from None
-        rendered = None if result is None else await render_outputs(self._service, call, result)
-        return ApiResponse(answer(NAMESPACE, action, rendered, call.request_id), headers=(XML,))
+        rendered = None if result is None else await mask_credentials(self._service, call, result)
+        return ApiResponse(
+            success_document(NAMESPACE, action, rendered, call.request_id), headers=(XML,)
+        )
 
     async def _fetch_template(self, call: ApiRequest, url: str) -> str:
         """Fetch a template from an object in the caller's project.
@@ -181,7 +197,7 @@ class CloudFormation:
         """
         owner = {"project_id": call.identity.project_id, "user_id": call.identity.user_id}
         try:
-            return await self._service.containers.text(owner, url)
+            return await self._service.containers.fetch_template(owner, url)
         except Refused as error:
             raise invalid(error.message) from None
 
@@ -217,7 +233,7 @@ class CloudFormation:
 
     async def cancel(self, call: ApiRequest, params: Params) -> None:
         """Handle CancelUpdateStack. It never cancels a rollback that has just begun."""
-        async with self._database.together() as db:
+        async with self._database.shared_transaction() as db:
             row = await find_stack(db, call, params.get("StackName"))
             if row["action"] not in {stacks.UPDATE, stacks.RESTORE}:
                 raise invalid("CancelUpdateStack cannot be called from current stack status")
@@ -261,7 +277,7 @@ class CloudFormation:
             row = await rows.by_id(db, stacks.TABLE, stack_id)
             if row is None:
                 return None
-            resource_rows = await stacks.resources_of(db, stack_id)
+            resource_rows = await stacks.list_resources(db, stack_id)
             is_withheld = await hidden_parameters.may_derive_from_hidden(db, call, row)
         description = await self._service.offload(_describe_stack, row, resource_rows, self._region)
         if is_withheld and "Parameters" in description:
@@ -305,7 +321,7 @@ class CloudFormation:
     async def _resources(self, call: ApiRequest, name: Any) -> tuple[Row, list[Row]]:
         async with self._database.read() as db:
             stack = await find_stack(db, call, name)
-            resource_rows = await stacks.resources_of(db, stack["id"])
+            resource_rows = await stacks.list_resources(db, stack["id"])
             if await hidden_parameters.must_withhold(db, call, stack):
                 resource_rows = [
                     {**row, "metadata": hidden_parameters.mask_values(row["metadata"])}
@@ -317,13 +333,13 @@ class CloudFormation:
         """Handle DescribeStackResources, by stack name or by physical resource ID."""
         name = params.get("StackName")
         if physical_id := params.get("PhysicalResourceId"):
-            name = await self._owner_of(call, physical_id)
+            name = await self._find_owning_stack(call, physical_id)
         stack, resource_rows = await self._resources(call, name)
         logical_id = params.get("LogicalResourceId")
         matches = [row for row in resource_rows if logical_id in {None, row["name"]}]
         return {"StackResources": [view.resource(stack, row, self._region) for row in matches]}
 
-    async def _owner_of(self, call: ApiRequest, physical_id: str) -> str:
+    async def _find_owning_stack(self, call: ApiRequest, physical_id: str) -> str:
         """Return the ID of the project's stack that owns a physical resource.
 
         Raises:
@@ -338,7 +354,9 @@ class CloudFormation:
             stacks.RESOURCES, stacks.TABLE, stack_columns.id == resource_columns.stack_id
         )
         async with self._database.read() as db:
-            row = await rows.fetch_one(db, statement.where(*conditions, stack_columns.deleted_us == 0))
+            row = await rows.fetch_one(
+                db, statement.where(*conditions, stack_columns.deleted_us == 0)
+            )
         if row is None:
             raise invalid(f"Stack for {physical_id[:200]} does not exist")
         return str(row["id"])
@@ -369,7 +387,7 @@ class CloudFormation:
             stack_id = None
             if params.get("StackName"):
                 row = await find_stack(db, call, params["StackName"])
-                body: Any = await hidden_parameters.template(db, call, row)
+                body: Any = await hidden_parameters.masked_template_of(db, call, row)
                 stack_id = row["id"]
             if params.get("ChangeSetName"):
                 change_set_row = await change_sets.get(db, params["ChangeSetName"], stack_id)
@@ -438,14 +456,16 @@ class CloudFormation:
         """Handle ListExports."""
         del params
         async with self._database.read() as db:
-            export_rows = await exports.of_project(db, call.identity.project_id)
+            export_rows = await exports.list_for_project(db, call.identity.project_id)
             stack_ids = {export_row["stack_id"] for export_row in export_rows}
             statement = view.SELECT_SUMMARY.where(stacks.TABLE.c.id.in_(stack_ids))
             stacks_by_id = {row["id"]: row for row in await rows.fetch_all(db, statement)}
         return {
             "Exports": [
                 {
-                    "ExportingStackId": view.arn_of(stacks_by_id[export_row["stack_id"]], self._region),
+                    "ExportingStackId": view.arn_of(
+                        stacks_by_id[export_row["stack_id"]], self._region
+                    ),
                     "Name": export_row["name"],
                     "Value": text_of(export_row["value"]),
                 }

@@ -30,7 +30,7 @@ def signature_authenticator(env: Env, by_token: Authenticate, signer_of: SignerO
         if not authorization.startswith(ALGORITHM):
             identity = await by_token(request)
             if identity is not None:
-                await _read(request)
+                await _read_form(request)
             return identity
         access_key = authorization.partition("Credential=")[2].partition("/")[0]
         signer = await signer_of(access_key) if access_key else None
@@ -38,7 +38,7 @@ def signature_authenticator(env: Env, by_token: Authenticate, signer_of: SignerO
             text = "The security token included in the request is invalid."
             raise QueryFault("InvalidClientTokenId", text, 403)
         secret, identity = signer
-        body_hash = await _read(request)
+        body_hash = await _read_form(request)
         fields = (part.strip().partition("=") for part in authorization.split(","))
         signature = next((value for name, _, value in fields if name == "Signature"), "")
         signed_request = SignedRequest(
@@ -63,7 +63,7 @@ def signature_authenticator(env: Env, by_token: Authenticate, signer_of: SignerO
     return authenticate
 
 
-async def _read(request: Request) -> str:
+async def _read_form(request: Request) -> str:
     """Store the request's parameters in its context and return the body's SHA-256."""
     raw = await request.body.read_all(FORM_BYTES_MAX)
     request.context[FORM] = form_of(request, raw)

@@ -15,15 +15,15 @@ from stackd.cloudformation.names import id_in
 from stackd.db import stacks
 from stackd.service import Service
 
-NATIVE = "/orchestration/v1"
+ORCHESTRATION_PATH = "/orchestration/v1"
 
 
 async def call_orchestration(
     service: Service, call: ApiRequest, method: str, path: str, body: Any = None
 ) -> Any:
     """Call the Orchestration API with the caller's rights. Raises QueryFault on error."""
-    target = f"{NATIVE}/{call.identity.project_id}/{path}"
-    status, response = await service.apps.ask(call, method, target, body)
+    target = f"{ORCHESTRATION_PATH}/{call.identity.project_id}/{path}"
+    status, response = await service.apps.request(call, method, target, body)
     if status < 400:
         return response
     error = (response or {}).get("error", {})

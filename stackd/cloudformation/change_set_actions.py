@@ -27,10 +27,10 @@ from stackd.cloudformation.params import (
 from stackd.db import exports, stacks
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate, StackDefinition, build_definition
-from stackd.template.yaql_client import Expressions
+from stackd.template.yaql_client import YaqlEvaluator
 from stackd.validation import preview
 
-SET_NAME = re.compile(r"[a-zA-Z][-a-zA-Z0-9]{0,127}")
+CHANGE_SET_NAME = re.compile(r"[a-zA-Z][-a-zA-Z0-9]{0,127}")
 
 
 class ChangeSetActions:
@@ -42,8 +42,11 @@ class ChangeSetActions:
 
     async def create_change_set(self, call: ApiRequest, params: Params) -> Params:
         """Handle CreateChangeSet, which previews an update or a new stack."""
-        name, change_set_type = str(params.get("ChangeSetName")), params.get("ChangeSetType") or "UPDATE"
-        if SET_NAME.fullmatch(name) is None:
+        name, change_set_type = (
+            str(params.get("ChangeSetName")),
+            params.get("ChangeSetType") or "UPDATE",
+        )
+        if CHANGE_SET_NAME.fullmatch(name) is None:
             raise invalid(
                 "ChangeSetName must start with a letter and contain only letters, digits and "
                 "hyphens"
@@ -72,7 +75,7 @@ class ChangeSetActions:
                 self._service, project_id, definition
             )
             changes = await self._service.offload(
-                _first_changes, project_id, params["StackName"], with_imports
+                _new_stack_changes, project_id, params["StackName"], with_imports
             )
         else:
             path = f"stacks/{row['id']}/{row['id']}/preview"
@@ -167,7 +170,7 @@ class ChangeSetActions:
         """Handle ListChangeSets."""
         async with self._database.read() as db:
             stack = await find_stack(db, call, params.get("StackName"))
-            change_set_rows = await change_sets.of_stack(db, stack["id"])
+            change_set_rows = await change_sets.list_for_stack(db, stack["id"])
         return {"Summaries": [view.change_set(stack, row, self._region) for row in change_set_rows]}
 
     async def delete_change_set(self, call: ApiRequest, params: Params) -> Params:
@@ -195,11 +198,13 @@ class ChangeSetActions:
         return {}
 
 
-def _first_changes(project_id: str, name: str, definition: StackDefinition) -> list[dict[str, Any]]:
+def _new_stack_changes(
+    project_id: str, name: str, definition: StackDefinition
+) -> list[dict[str, Any]]:
     """Return the change list for a new stack, in which every resource is added."""
     resolved = ResolvedTemplate(
         definition,
         stacks.pseudo_parameters({"id": "", "name": name, "project_id": project_id}),
-        evaluate=Expressions(),
+        evaluate=YaqlEvaluator(),
     )
     return view.changes(preview.changes(resolved, []))

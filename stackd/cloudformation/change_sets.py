@@ -22,10 +22,10 @@ NO_CHANGES = (
     "The submitted information didn't contain changes. Submit different information to "
     "create a change set."
 )
-SETS_MAX = 100  # Per stack.
+CHANGE_SETS_MAX = 100  # Per stack.
 
 
-async def of_stack(db: Connection, stack_id: str) -> list[Row]:
+async def list_for_stack(db: Connection, stack_id: str) -> list[Row]:
     """Return a stack's change sets, oldest first.
 
     The request and the changes are omitted, because they can be megabytes.
@@ -54,13 +54,13 @@ async def insert(
     """
     failed = (TABLE.c.stack_id == stack["id"], TABLE.c.name == name, TABLE.c.status == FAILED)
     await rows.delete(db, TABLE, *failed)
-    existing = await of_stack(db, stack["id"])
+    existing = await list_for_stack(db, stack["id"])
     if any(other["name"] == name for other in existing):
         text = f"ChangeSet {name} cannot be created due to a mismatch with existing attribute Name"
         raise QueryFault("AlreadyExistsException", text)
-    if len(existing) >= SETS_MAX:
+    if len(existing) >= CHANGE_SETS_MAX:
         raise QueryFault(
-            "LimitExceededException", f"a stack can have at most {SETS_MAX} change sets"
+            "LimitExceededException", f"a stack can have at most {CHANGE_SETS_MAX} change sets"
         )
     size_bytes = quota.size_of([request, changes])
     await quota.check(db, stack["project_id"], size_bytes)

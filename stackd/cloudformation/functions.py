@@ -35,7 +35,7 @@ NO_VALUE = "AWS::NoValue"
 # The cloud has one zone, but templates also select the second and third.
 ZONES = ("nova",) * 3
 CIDRS_MAX = 256
-FACADE = {
+FACADE_KEYS = {
     "Metadata": "metadata",
     "DeletionPolicy": "deletion_policy",
     "UpdatePolicy": "update_policy",
@@ -84,7 +84,7 @@ def join(resolver: Resolver, raw: Any, location: str) -> Any:
     if has_unknown([delimiter, items]):
         return UNKNOWN
     pieces = [text_of(item, location) for item in items]
-    resolver.count(sum(map(len, pieces)) + len(pieces) * len(delimiter), location)
+    resolver.charge(sum(map(len, pieces)) + len(pieces) * len(delimiter), location)
     return delimiter.join(pieces)
 
 
@@ -112,7 +112,7 @@ def substitute(resolver: Resolver, raw: Any, location: str) -> Any:
         if has_unknown(value):
             return UNKNOWN
         pieces.append("" if value is OMITTED else text_of(value, location))
-        resolver.count(len(pieces[-1]), location)
+        resolver.charge(len(pieces[-1]), location)
     return "".join([*pieces, raw[position:]])
 
 
@@ -165,7 +165,7 @@ def split(resolver: Resolver, raw: Any, location: str) -> Any:
     return str(text).split(delimiter)
 
 
-def encode(resolver: Resolver, raw: Any, location: str) -> Any:
+def base64_encode(resolver: Resolver, raw: Any, location: str) -> Any:
     """Encode a string as Base64."""
     text = resolver.text(raw, location)
     return text if text is UNKNOWN else base64.b64encode(text.encode()).decode()
@@ -187,7 +187,7 @@ def find_in_map(resolver: Resolver, raw: Any, location: str) -> Any:
     return entry
 
 
-def zones(resolver: Resolver, raw: Any, location: str) -> Any:
+def get_azs(resolver: Resolver, raw: Any, location: str) -> Any:
     """Return the availability zones of the cloud's only region."""
     resolver.value(raw, location)
     return list(ZONES)
@@ -217,7 +217,7 @@ def cidr(resolver: Resolver, raw: Any, location: str) -> Any:
     return subnets
 
 
-def choose(resolver: Resolver, raw: Any, location: str) -> Any:
+def if_condition(resolver: Resolver, raw: Any, location: str) -> Any:
     """Choose one of two values by a named condition."""
     if not isinstance(raw, list) or len(raw) != 3:
         raise TemplateFault("expected a condition and two values", location)
@@ -234,14 +234,14 @@ def replace(resolver: Resolver, raw: Any, location: str) -> Any:
     if not isinstance(names, dict):
         raise TemplateFault("expected a map of replacements and a string", location)
     values = {str(name): text_of(value, location) for name, value in names.items()}
-    resolver.count(len(values) * len(text), location)
-    resolver.count(
+    resolver.charge(len(values) * len(text), location)
+    resolver.charge(
         sum(text.count(name) * len(value) for name, value in values.items() if name), location
     )
     return replace_all(text, values)
 
 
-def members(resolver: Resolver, raw: Any, location: str) -> Any:
+def member_list_to_map(resolver: Resolver, raw: Any, location: str) -> Any:
     """Convert `.member.0.Name=a` and `.member.0.Value=b` to a map (Heat extension)."""
     if not isinstance(raw, list) or len(raw) != 3:
         raise TemplateFault("expected the names of the key and value fields, and a list", location)
@@ -263,11 +263,11 @@ def members(resolver: Resolver, raw: Any, location: str) -> Any:
     }
 
 
-def facade(resolver: Resolver, raw: Any, location: str) -> Any:
+def resource_facade(resolver: Resolver, raw: Any, location: str) -> Any:
     """Return data of this stack's resource in the parent stack (Heat extension)."""
-    if not isinstance(raw, str) or raw not in FACADE:
-        raise TemplateFault(f"expected one of {', '.join(FACADE)}", location)
-    return resolver.scope.facade(FACADE[raw])
+    if not isinstance(raw, str) or raw not in FACADE_KEYS:
+        raise TemplateFault(f"expected one of {', '.join(FACADE_KEYS)}", location)
+    return resolver.scope.facade(FACADE_KEYS[raw])
 
 
 def import_value(resolver: Resolver, raw: Any, location: str) -> Any:
@@ -302,17 +302,17 @@ def _unsupported(name: str) -> Function:
 
 FUNCTIONS: Mapping[str, Function] = {
     "Ref": ref,
-    "Fn::Base64": encode,
+    "Fn::Base64": base64_encode,
     "Fn::Cidr": cidr,
     "Fn::FindInMap": find_in_map,
     "Fn::GetAtt": get_att,
-    "Fn::GetAZs": zones,
-    "Fn::If": choose,
+    "Fn::GetAZs": get_azs,
+    "Fn::If": if_condition,
     "Fn::ImportValue": import_value,
     "Fn::Join": join,
-    "Fn::MemberListToMap": members,
+    "Fn::MemberListToMap": member_list_to_map,
     "Fn::Replace": replace,
-    "Fn::ResourceFacade": facade,
+    "Fn::ResourceFacade": resource_facade,
     "Fn::Select": select,
     "Fn::Split": split,
     "Fn::Sub": substitute,
@@ -364,9 +364,9 @@ def names_in(raw: Any) -> Iterator[str]:
         yield from names_in(item)
 
 
-def is_missing(name: str) -> bool:
+def is_unknown_function(name: str) -> bool:
     """Return True if a name looks like a function but is not a known one."""
     return str(name).startswith("Fn::") and name not in FUNCTIONS
 
 
-TEMPLATE_VERSION = TemplateVersion(FUNCTIONS, CONDITIONS, is_missing, names_in)
+TEMPLATE_VERSION = TemplateVersion(FUNCTIONS, CONDITIONS, is_unknown_function, names_in)

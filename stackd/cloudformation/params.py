@@ -12,7 +12,10 @@ from stackd.db import stacks
 from stackd.template.definition import without_hidden
 from stackd.template.hot import load_document
 
-FAILURES = {"DO_NOTHING": True, "ROLLBACK": False}  # Maps OnFailure to `disable_rollback`.
+DISABLE_ROLLBACK_BY_ON_FAILURE = {
+    "DO_NOTHING": True,
+    "ROLLBACK": False,
+}  # Maps OnFailure to `disable_rollback`.
 
 # List parameters whose members are structures, each with its required field.
 STRUCTURE_LISTS = {"Parameters": "ParameterKey", "Tags": "Key"}
@@ -80,9 +83,11 @@ def is_true(value: Any) -> bool:
 
 def disables_rollback(value: Any) -> bool:
     """Convert `OnFailure` to `disable_rollback`. Raises QueryFault if it is unsupported."""
-    if value not in FAILURES:
-        raise invalid(f"{str(value)[:40]} is not supported: use one of {', '.join(FAILURES)}")
-    return FAILURES[value]
+    if value not in DISABLE_ROLLBACK_BY_ON_FAILURE:
+        raise invalid(
+            f"{str(value)[:40]} is not supported: use one of {', '.join(DISABLE_ROLLBACK_BY_ON_FAILURE)}"
+        )
+    return DISABLE_ROLLBACK_BY_ON_FAILURE[value]
 
 
 def changes_nothing(row: Row, body: Row) -> bool:

@@ -12,19 +12,27 @@ from typing import Any
 
 from stackd.fault import TemplateFault
 from stackd.template.hot import (
-    POLICIES,
-    Definition,
+    DELETION_POLICIES,
     Output,
+    ResourceDefinition,
     Template,
     check_depends_on,
     did_you_mean,
     section,
 )
 
-AMAZON, HEAT = "AWSTemplateFormatVersion", "HeatTemplateFormatVersion"
-VERSIONS = {AMAZON: "2010-09-09", HEAT: "2012-12-12"}
+AWS_VERSION_KEY, HEAT_VERSION_KEY = "AWSTemplateFormatVersion", "HeatTemplateFormatVersion"
+VERSIONS = {AWS_VERSION_KEY: "2010-09-09", HEAT_VERSION_KEY: "2012-12-12"}
 SECTIONS = frozenset(
-    {AMAZON, HEAT, "Conditions", "Description", "Mappings", "Metadata", "Outputs"}
+    {
+        AWS_VERSION_KEY,
+        HEAT_VERSION_KEY,
+        "Conditions",
+        "Description",
+        "Mappings",
+        "Metadata",
+        "Outputs",
+    }
     | {"Parameters", "Resources"}
 )
 UNSUPPORTED_SECTIONS = frozenset({"Hooks", "Rules", "Transform"})
@@ -47,9 +55,9 @@ PARAMETER_KEYS = frozenset(
 )
 
 
-def is_amazon(raw: Mapping[str, Any]) -> bool:
+def is_cloudformation(raw: Mapping[str, Any]) -> bool:
     """Return True if a loaded template is in CloudFormation format."""
-    return not raw.keys().isdisjoint({AMAZON, HEAT, "Resources"})
+    return not raw.keys().isdisjoint({AWS_VERSION_KEY, HEAT_VERSION_KEY, "Resources"})
 
 
 def parse_template(raw: Mapping[str, Any]) -> Template:
@@ -63,7 +71,7 @@ def parse_template(raw: Mapping[str, Any]) -> Template:
             text += did_you_mean(str(name), SECTIONS)
             raise TemplateFault(text, kind="InvalidTemplateSection")
     definitions = section(raw.get("Resources"), "Resources")
-    if version == VERSIONS[AMAZON] and not definitions:
+    if version == VERSIONS[AWS_VERSION_KEY] and not definitions:
         raise TemplateFault("At least one Resources member must be defined.")
     resources = {name: _definition(name, value, version) for name, value in definitions.items()}
     check_depends_on(resources)
@@ -91,7 +99,7 @@ def _version(raw: Mapping[str, Any]) -> str:
                 text = f'"{str(raw[name])[:80]}" is not a supported value; use {version}'
                 raise TemplateFault(text, name, kind="InvalidTemplateVersion")
             return version
-    return VERSIONS[AMAZON]
+    return VERSIONS[AWS_VERSION_KEY]
 
 
 def _parameter(value: Any, location: str) -> dict[str, Any]:
@@ -133,7 +141,9 @@ def _constraints(raw: Mapping[str, Any], location: str) -> list[dict[str, Any]]:
         constraints.append({"allowed_pattern": raw["AllowedPattern"]})
     for kind, suffix in (("length", "Length"), ("range", "Value")):
         raw_bounds = {"min": raw.get(f"Min{suffix}"), "max": raw.get(f"Max{suffix}")}
-        bounds = {name: _number(end, location) for name, end in raw_bounds.items() if end is not None}
+        bounds = {
+            name: _number(end, location) for name, end in raw_bounds.items() if end is not None
+        }
         if bounds:
             constraints.append({kind: bounds})
     description = raw.get("ConstraintDescription")
@@ -155,12 +165,12 @@ def _number(value: Any, location: str) -> float:
         raise TemplateFault(f"{value!r:.40} is not a number", location) from None
 
 
-def _definition(name: str, value: Any, version: str) -> Definition:
+def _definition(name: str, value: Any, version: str) -> ResourceDefinition:
     location = f"Resources.{name}"
     raw = section(value, location)
     # Heat's naming rule applies to `OS::` types.
     is_heat_type = str(raw.get("Type")).startswith("OS::")
-    if version == VERSIONS[AMAZON] and not is_heat_type and NAME.fullmatch(name) is None:
+    if version == VERSIONS[AWS_VERSION_KEY] and not is_heat_type and NAME.fullmatch(name) is None:
         raise TemplateFault(f"Resource name {name[:80]} is non alphanumeric.", location)
     if "/" in name or not name:
         raise TemplateFault("a resource name must not be empty or contain a slash", location)
@@ -174,9 +184,11 @@ def _definition(name: str, value: Any, version: str) -> Definition:
             raise TemplateFault(text, location, kind="InvalidTemplateSection")
     depends_on = raw.get("DependsOn") or []
     depends_on = [depends_on] if isinstance(depends_on, str) else depends_on
-    if not isinstance(depends_on, list) or not all(isinstance(dependency, str) for dependency in depends_on):
+    if not isinstance(depends_on, list) or not all(
+        isinstance(dependency, str) for dependency in depends_on
+    ):
         raise TemplateFault("expected a name or a list of names", f"{location}.DependsOn")
-    return Definition(
+    return ResourceDefinition(
         name,
         raw["Type"],
         section(raw.get("Properties"), f"{location}.Properties"),
@@ -197,7 +209,7 @@ def _policy(raw: Mapping[str, Any], location: str) -> str:
     deletion_policy = str(raw.get("DeletionPolicy") or "Delete")
     replace_policy = str(raw.get("UpdateReplacePolicy") or deletion_policy)
     for policy in (deletion_policy, replace_policy):
-        if policy not in POLICIES.values():
+        if policy not in DELETION_POLICIES.values():
             is_aws_policy = policy == "RetainExceptOnCreate"
             text = (
                 f"{policy} is not supported"

@@ -18,7 +18,7 @@ from stackd.template.hot import Template
 
 STACK_TYPE = "AWS::CloudFormation::Stack"
 HIDDEN = "****"
-NAMES = {  # HOT parameter type -> CloudFormation type.
+PARAMETER_TYPES = {  # HOT parameter type -> CloudFormation type.
     "boolean": "String",
     "comma_delimited_list": "CommaDelimitedList",
     "json": "String",
@@ -169,7 +169,8 @@ def parameter_declarations(raw: Mapping[str, Any], template: Template) -> list[d
             {
                 "ParameterKey": name,
                 "DefaultValue": None if default is None else view.text_of(default),
-                "ParameterType": raw_parameters.get(name, {}).get("Type") or NAMES[schema["type"]],
+                "ParameterType": raw_parameters.get(name, {}).get("Type")
+                or PARAMETER_TYPES[schema["type"]],
                 "NoEcho": bool(schema.get("hidden")),
                 "Description": schema.get("description"),
                 "ParameterConstraints": {"AllowedValues": allowed} if allowed else None,

@@ -23,10 +23,10 @@ from stackd.tables import stack as stack_table
 from stackd.template.definition import StackDefinition
 
 TABLE, STACKS = export.export, stack_table.stack
-IMPORT = b'"Fn::ImportValue"'
+IMPORT_FUNCTION = b'"Fn::ImportValue"'
 
 
-async def of_project(db: Connection, project_id: str) -> list[Row]:
+async def list_for_project(db: Connection, project_id: str) -> list[Row]:
     """Return a project's exports, ordered by name."""
     statement = sa.select(TABLE).where(TABLE.c.project_id == project_id).order_by(TABLE.c.name)
     return await rows.fetch_all(db, statement)
@@ -40,14 +40,16 @@ async def importers(
     importers_by_export: dict[str, list[str]] = {name: [] for name in names}
     if not names:
         return importers_by_export
-    statement = sa.select(STACKS.c.name, STACKS.c.summary).where(*not_deleted).order_by(STACKS.c.name)
+    statement = (
+        sa.select(STACKS.c.name, STACKS.c.summary).where(*not_deleted).order_by(STACKS.c.name)
+    )
     for row in await rows.fetch_all(db, statement):
         for name in importers_by_export.keys() & set(row["summary"]["imports"]):
             importers_by_export[name].append(row["name"])
     return importers_by_export
 
 
-async def check_free(
+async def check_not_imported(
     db: Connection, stack: Row, remaining: Mapping[str, Any] | None = None
 ) -> None:
     """Raise Fault 400 if an export that the stack would drop is still imported.
@@ -101,10 +103,10 @@ async def with_imports_and_region(
 ) -> StackDefinition:
     """Return the definition with the region and the exports available for import."""
     imports = {}
-    if IMPORT in msgspec.json.encode(definition.template):
+    if IMPORT_FUNCTION in msgspec.json.encode(definition.template):
         async with service.database.read() as db:
             imports = {
                 export_row["name"]: export_row["value"]
-                for export_row in await of_project(db, project_id)
+                for export_row in await list_for_project(db, project_id)
             }
     return msgspec.structs.replace(definition, imports=imports, region=service.region)

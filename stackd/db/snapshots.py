@@ -29,7 +29,7 @@ PROVENANCE_FIELDS = ("admins", "hiders", "secrets")
 SNAPSHOTS_MAX = 32  # Per stack.
 
 
-async def of_stack(db: Connection, stack_id: str) -> list[Row]:
+async def list_for_stack(db: Connection, stack_id: str) -> list[Row]:
     """Return a stack's snapshots, oldest first, without their possibly large data."""
     columns = [column for column in TABLE.c if column.name != "data"]
     statement = sa.select(*columns).where(TABLE.c.stack_id == stack_id)
@@ -93,7 +93,7 @@ async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
-async def end_restoration(db: Connection, stack_id: str) -> None:
+async def end_restore(db: Connection, stack_id: str) -> None:
     """Stop a stack and its nested stacks from restoring resources from a snapshot."""
     table = stacks.TABLE
     statement = sa.select(*table.c["id", "definition"]).where(table.c.id.in_(stacks.tree(stack_id)))

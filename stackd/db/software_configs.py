@@ -49,7 +49,9 @@ async def check_row_limit(db: Connection, table: sa.Table, limit: int, **filters
     """Raise Fault 403 if `limit` rows with these column values already exist."""
     conditions = [table.c[name] == value for name, value in filters.items()]
     if await rows.count(db, table, *conditions) >= limit:
-        text = f"The limit of {limit} {table.name.partition('_')[2]}s has been reached: delete some."
+        text = (
+            f"The limit of {limit} {table.name.partition('_')[2]}s has been reached: delete some."
+        )
         raise StackFault(403, "RequestLimitExceeded", text)
 
 

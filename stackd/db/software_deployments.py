@@ -86,7 +86,7 @@ def actions_of(source: Row) -> set[str]:
     return {action for config in configs for action in config["actions"]}
 
 
-def outcome(outputs: Iterable[Row], signal: Mapping[str, Any]) -> Row:
+def result_columns(outputs: Iterable[Row], signal: Mapping[str, Any]) -> Row:
     """Return a deployment's column changes for its agent's result signal.
 
     `outputs` lists the outputs that its config declares.
@@ -123,6 +123,6 @@ def substitute_inputs(value: Any, key: str, values: Mapping[str, Any]) -> Any:
     )
 
 
-def text_of(config: Any) -> str:
+def serialize_config(config: Any) -> str:
     """Serialize a structured config for storage."""
     return msgspec.json.encode(config).decode()

@@ -24,7 +24,7 @@ from stackd.template.definition import (
     hidden_in,
     secrets_of,
 )
-from stackd.template.yaql_client import Expressions
+from stackd.template.yaql_client import YaqlEvaluator
 
 TABLE, RESOURCES, EVENTS = stack.stack, resource.resource, event.event
 JOBS = JobQueue(job.job)
@@ -43,15 +43,15 @@ REPLACED_EARLIER = (
     "past"  # Resource data key: the resource was replaced before the last update began.
 )
 # Resource data key: the resource was healthy when its deletion was rejected.
-UNTOUCHED = "untouched"
+DELETE_REJECTED = "untouched"
 # Other resource data keys:
 REMOVED_BEFORE_UPDATE = "gone_before"  # A group's removed member names when the update began.
 RETIRED_DEPENDENCIES = (
     "former_needs"  # Dependencies that only a nested stack's retired resources have.
 )
 NEEDS_UPDATE = "needs_update"  # A rollback has exchanged resources inside this nested stack.
-RELEASED = "released"  # The resource has detached its ports for a replacement.
-REJECTED = "rejected"  # [revision, reason] of an update that was rejected before it began.
+PORTS_RELEASED = "released"  # The resource has detached its ports for a replacement.
+UPDATE_REJECTED = "rejected"  # [revision, reason] of an update that was rejected before it began.
 # Key in a stack's `previous_definition`: the time of the state to which a rollback returns.
 ROLLBACK_POINT_US = "rollback_point_us"
 NO_DEADLINE_S = 10 * 365 * 86_400
@@ -149,7 +149,7 @@ def tree(stack_id: str, depth: int = DEPTH_MAX) -> sa.CompoundSelect[Any]:
     return sa.union_all(*levels)
 
 
-async def resources_of(db: Connection, *stack_ids: str) -> list[Row]:
+async def list_resources(db: Connection, *stack_ids: str) -> list[Row]:
     """Return the resources of these stacks, oldest first."""
     return await rows.filter_in(db, RESOURCES, "stack_id", stack_ids, "created_us", "id")
 
@@ -222,7 +222,7 @@ async def wake_worker(db: Connection, service: Service, root_id: str) -> None:
     after_commit(db, "stack", service.wake)
 
 
-async def change(db: Connection, service: Service, row: Row, **columns: Any) -> Row:
+async def update_stack(db: Connection, service: Service, row: Row, **columns: Any) -> Row:
     """Update a stack's columns, recording an event for a new action or status."""
     if "definition" in columns:
         columns["summary"] = summary(columns["definition"], hid=row["summary"].get("hides", True))
@@ -246,7 +246,9 @@ async def set_rollback_point(db: Connection, stack_id: str) -> None:
     for group in await groups_with_removals(db, stack_id):
         del group["data"][REMOVED_BEFORE_UPDATE]
         await rows.update(db, RESOURCES, group["id"], {"data": group["data"]})
-    retired = RESOURCES.select().where(RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced)
+    retired = RESOURCES.select().where(
+        RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced
+    )
     for resource_row in await rows.fetch_all(db, retired):
         await rows.update(
             db,
@@ -293,7 +295,7 @@ async def interrupt(db: Connection, service: Service, owner_id: str) -> None:
         if nested["status"] == IN_PROGRESS and nested["action"] != DELETE:
             text = f"Stack {nested['action']} cancelled: the parent stack failed"
             changes = {"status": FAILED, "reason": text, "revision": nested["revision"] + 1}
-            await change(db, service, nested, **changes)
+            await update_stack(db, service, nested, **changes)
             await interrupt(db, service, nested["id"])
 
 
@@ -347,7 +349,7 @@ def load_definition(raw: Mapping[str, Any]) -> StackDefinition:
 def resolve_template(row: Row) -> ResolvedTemplate:
     """Return a stack's resolved template. Raises TemplateFault if it is invalid."""
     return ResolvedTemplate(
-        load_definition(row["definition"]), pseudo_parameters(row), evaluate=Expressions()
+        load_definition(row["definition"]), pseudo_parameters(row), evaluate=YaqlEvaluator()
     )
 
 

@@ -30,6 +30,7 @@ from stackd.db.stacks import (
     COMPLETE,
     CREATE,
     DELETE,
+    DELETE_REJECTED,
     FAILED,
     IN_PROGRESS,
     RESOURCES,
@@ -37,15 +38,14 @@ from stackd.db.stacks import (
     ROLLBACK,
     SNAPSHOT,
     STACK_ACTIONS,
-    UNTOUCHED,
     UPDATE,
 )
 from stackd.engine import retirement, rollback
 from stackd.engine.hooks import has_hook, is_paused_by_hook
-from stackd.engine.reconcile_pass import ReconcilePass, failure
+from stackd.engine.reconcile_pass import ReconcilePass, failure_message
 from stackd.engine.resource_state import (
     dependencies_of,
-    failures,
+    failed_resources,
     is_converged,
     is_deleting,
     is_in_progress,
@@ -62,7 +62,7 @@ from stackd.fault import (
 )
 from stackd.purge import retained_definition
 from stackd.resources.base import NeedsAdmin, ResourceType
-from stackd.resources.nested import Nested
+from stackd.resources.nested import NestedStack
 from stackd.resources.registry import (
     is_broken,
     resource_type_of,
@@ -70,7 +70,7 @@ from stackd.resources.registry import (
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.resolver import UNKNOWN
-from stackd.template.yaql_client import Expressions
+from stackd.template.yaql_client import YaqlEvaluator
 
 log = logging.getLogger("ringstack.stacks")
 
@@ -88,7 +88,11 @@ async def reconcile_stack_tree(service: Service, root_id: str) -> bool | None:
         operation in progress.
     """
     table = stacks.TABLE
-    in_progress = (table.c.root_id == root_id, table.c.status == IN_PROGRESS, table.c.deleted_us == 0)
+    in_progress = (
+        table.c.root_id == root_id,
+        table.c.status == IN_PROGRESS,
+        table.c.deleted_us == 0,
+    )
     async with service.database.read() as db:
         active_stacks = await rows.fetch_all(
             db, sa.select(table).where(*in_progress).order_by(table.c.created_us, table.c.id)
@@ -106,15 +110,15 @@ async def reconcile_stack_tree(service: Service, root_id: str) -> bool | None:
 class ConvergePass(ReconcilePass):
     """Reconcile pass that creates, updates, rolls back or deletes a stack."""
 
-    async def act(self, resource_rows: list[Row]) -> None:
+    async def reconcile(self, resource_rows: list[Row]) -> None:
         """Poll the resources in progress, then start the operations that are ready."""
         for row in resource_rows:
             if row["status"] == IN_PROGRESS and not await self._poll_and_continue(row):
                 return
         resource_rows = [row for row in resource_rows if row["action"] != "GONE"]
         if self.stack["action"] == DELETE or self._is_create_rollback():
-            if await self._remove(resource_rows):
-                await self._end_removal()
+            if await self._delete_resources(resource_rows):
+                await self._finish_delete()
         else:
             await self._converge(resource_rows)
 
@@ -124,7 +128,7 @@ class ConvergePass(ReconcilePass):
         if row["action"] == DELETE and row["status"] == IN_PROGRESS and self._timed_out():
             await self.set_resource_status(row, status=FAILED, reason="deletion timed out")
         if row["action"] == DELETE and row["status"] == FAILED:
-            await self._set_stack_status(FAILED, failure(DELETE, row, row["reason"]))
+            await self._set_stack_status(FAILED, failure_message(DELETE, row, row["reason"]))
             return False
         return True
 
@@ -137,7 +141,7 @@ class ConvergePass(ReconcilePass):
         resolved = await self.service.offload(stacks.resolve_template, self.stack)
         revision = self.stack["revision"]
         current = {row["name"]: row for row in resource_rows if not row["replaced"]}
-        failed = failures(current.values(), revision)
+        failed = failed_resources(current.values(), revision)
         if failed or self._timed_out():
             if self._timed_out() or not any(is_in_progress(row, 0) for row in resource_rows):
                 await self._fail(failed)
@@ -153,10 +157,10 @@ class ConvergePass(ReconcilePass):
         dropped = [row for name, row in current.items() if name not in resolved.resources]
         if self.stack["owner_id"] is not None:
             # A parent can still fail and roll back, so only the root stack deletes data.
-            if not await self._remove(unused_associations(dropped, resource_rows)):
+            if not await self._delete_resources(unused_associations(dropped, resource_rows)):
                 return
             if dropped := [row for row in dropped if row["action"] != "GONE"]:
-                async with self.writing() as db:
+                async with self.transaction() as db:
                     await retirement.retire(db, dropped)
         elif not await self._clean_up(resource_rows, {row["name"] for row in dropped}):
             return
@@ -178,17 +182,17 @@ class ConvergePass(ReconcilePass):
             if row["replaced"] or row["name"] in dropped:
                 if not self.survives_rollback(row):
                     to_delete.append(row)
-            elif isinstance(resource_type_of(row["resolved_type"], row["name"]), Nested) and (
+            elif isinstance(resource_type_of(row["resolved_type"], row["name"]), NestedStack) and (
                 row["physical_id"] in pending or RETIRED_DEPENDENCIES in row["data"]
             ):
                 to_delete.append({**row, "action": CLEAN_UP})
-        return await self._remove(to_delete)
+        return await self._delete_resources(to_delete)
 
     async def _clean_up_nested(self, row: Row) -> bool:
         """Advance the cleanup of one nested stack. Return False if the cleanup has failed."""
         async with self.service.database.read() as db:
             nested = await stacks.get(db, row["physical_id"])
-            resources = await stacks.resources_of(db, nested["id"])
+            resources = await stacks.list_resources(db, nested["id"])
         nested = stacks.with_files(nested, self.stack["definition"]["files"])
         if not admins_of(self.stack):  # The nested stack may date from an administrator's update.
             nested["definition"]["admins"] = ()
@@ -196,18 +200,18 @@ class ConvergePass(ReconcilePass):
         cleanup = NestedCleanup(self.service, nested, self)
         if await cleanup.run(resources):
             if RETIRED_DEPENDENCIES in row["data"]:
-                async with self.writing() as db:
+                async with self.transaction() as db:
                     await retirement.drop_retired_dependencies(db, row["id"])
             row["action"] = "GONE"
         self.made_progress |= cleanup.made_progress
         if cleanup.failure:
-            await self._set_stack_status(FAILED, failure(UPDATE, row, cleanup.failure))
+            await self._set_stack_status(FAILED, failure_message(UPDATE, row, cleanup.failure))
         return not cleanup.failure
 
-    async def commit(self, db: Connection, row: Row) -> None:
+    async def commit_if_irreversible(self, db: Connection, row: Row) -> None:
         """Make the update final (no rollback) if deleting `row` discards state."""
         resource_type = resource_type_of(row["resolved_type"], row["name"])
-        if isinstance(resource_type, Nested) or not resource_type.only_waits:
+        if isinstance(resource_type, NestedStack) or not resource_type.only_waits:
             await retirement.commit_update(db, self.stack)
 
     def survives_rollback(self, row: Row) -> bool:
@@ -227,7 +231,9 @@ class ConvergePass(ReconcilePass):
         time slice stops the pass.
         """
         revision = self.stack["revision"]
-        positions = {name: index for index, name in enumerate(resolved.resources) if name not in converged}
+        positions = {
+            name: index for index, name in enumerate(resolved.resources) if name not in converged
+        }
         order = graphlib.TopologicalSorter(
             {name: resolved.dependencies[name] - converged for name in positions}
         )
@@ -238,7 +244,8 @@ class ConvergePass(ReconcilePass):
             if not is_in_progress(current.get(name), revision)
             and not is_paused(current.get(name), revision)
             and not self._must_pause(
-                current.get(name), (current[dependency] for dependency in resolved.dependencies[name])
+                current.get(name),
+                (current[dependency] for dependency in resolved.dependencies[name]),
             )
         ]:
             for name in batch:
@@ -252,9 +259,9 @@ class ConvergePass(ReconcilePass):
                     current[row["name"]] = row
                     resolved.add_resource_data([row])
                     order.done(row["name"])
-            if self._time_slice_expired() or failures(started, revision):
+            if self._time_slice_expired() or failed_resources(started, revision):
                 return
-            resolved.reset_budget(Expressions())
+            resolved.reset_budget(YaqlEvaluator())
 
     def _must_pause(self, row: Row | None, predecessors: Iterable[Row]) -> bool:
         """Return True if a group member must pause after its predecessors.
@@ -290,7 +297,7 @@ class ConvergePass(ReconcilePass):
             data = {} if reference is None else {"reference": reference}
             if is_hooked := has_hook(self.stack, row["name"], hook):
                 data |= {"hook": [hook, self.stack["revision"]], "cleared": None}
-            async with self.writing() as db:
+            async with self.transaction() as db:
                 await self._record(db, row, status=COMPLETE, attributes=attributes, more=data)
                 if is_hooked:
                     await stacks.record_event(
@@ -306,7 +313,7 @@ class ConvergePass(ReconcilePass):
 
     # -- Deletion ---------------------------------------------------------------------------------
 
-    async def _remove(self, to_delete: list[Row]) -> bool:
+    async def _delete_resources(self, to_delete: list[Row]) -> bool:
         """Delete resources in reverse dependency order.
 
         Return True once all are gone. Further batches start while deletions complete immediately.
@@ -344,7 +351,7 @@ class ConvergePass(ReconcilePass):
             elif await is_paused_by_hook(self, "pre-delete", row, row):
                 reason = "the pre-delete hook was not cleared in time"
             else:
-                await self._begin_removal(resource_type_of(row["resolved_type"], row["name"]), row)
+                await self._request_delete(resource_type_of(row["resolved_type"], row["name"]), row)
         except NotFound:
             await self._delete_row(row)
         # The resource is still in use, possibly only briefly.
@@ -360,28 +367,30 @@ class ConvergePass(ReconcilePass):
             # After NeedsAdmin, the resource's health is unchanged.
             if not isinstance(error, NeedsAdmin):
                 failed = {"action": DELETE, "status": FAILED, "reason": error.message}
-                await self.set_resource_status(row, **failed, more={UNTOUCHED: not is_broken(row)})
+                await self.set_resource_status(
+                    row, **failed, more={DELETE_REJECTED: not is_broken(row)}
+                )
             reason = await self.service.offload(stacks.without_hidden, self.stack, error.message)
-            await self._set_stack_status(FAILED, failure(DELETE, row, reason))
+            await self._set_stack_status(FAILED, failure_message(DELETE, row, reason))
             return False
         if reason and self._timed_out():
             reason = await self.service.offload(stacks.without_hidden, self.stack, reason)
-            await self._set_stack_status(FAILED, failure(DELETE, row, reason))
+            await self._set_stack_status(FAILED, failure_message(DELETE, row, reason))
             return False
         return True
 
-    async def _begin_removal(self, resource_type: ResourceType, row: Row) -> None:
+    async def _request_delete(self, resource_type: ResourceType, row: Row) -> None:
         if row["deletion_policy"] == "Snapshot":
             await self._snapshot_before_delete(resource_type, row)
-        async with self.writing() as db:
-            context = self.context_for(await self.current(db, row))
+        async with self.transaction() as db:
+            context = self.context_for(await self.reload(db, row))
             await resource_type.remove(context)
-            context.data.pop(UNTOUCHED, None)
+            context.data.pop(DELETE_REJECTED, None)
             columns = {"action": DELETE, "status": IN_PROGRESS, "data": context.data}
             columns["reason"] = "state changed"
             await rows.update(db, RESOURCES, row["id"], columns)
             await stacks.record_event(db, self.service, self.stack, {**row, **columns})
-            await self.commit(db, row)
+            await self.commit_if_irreversible(db, row)
         row |= columns
         self.made_progress = True
 
@@ -396,14 +405,16 @@ class ConvergePass(ReconcilePass):
         if row["action"] == CREATE and row["status"] != COMPLETE:
             return
         if row["data"].get("copied") != self.stack["revision"]:
-            async with self.writing() as db:
-                context = self.context_for(await self.current(db, row))
-                await resource_type.act(context, SNAPSHOT)
+            async with self.transaction() as db:
+                context = self.context_for(await self.reload(db, row))
+                await resource_type.start_action(context, SNAPSHOT)
                 data = {**context.data, "copied": self.stack["revision"]}
                 await rows.update(db, RESOURCES, row["id"], {"data": data})
             row["data"], self.made_progress = data, True
         try:
-            is_snapshot_done = await resource_type.check_action_complete(self.context_for(row), SNAPSHOT)
+            is_snapshot_done = await resource_type.check_action_complete(
+                self.context_for(row), SNAPSHOT
+            )
         except NotFound as error:
             raise Refused("Failed", f"its snapshot no longer exists: {error.message}") from None
         if not is_snapshot_done:
@@ -412,13 +423,13 @@ class ConvergePass(ReconcilePass):
     async def _delete_row(self, row: Row, *, stays: bool = False) -> None:
         """Delete the row of a resource that is gone or, with `stays`, is retained."""
         event_row = {**row, "action": DELETE, "status": COMPLETE, "reason": "state changed"}
-        async with self.writing() as db:
+        async with self.transaction() as db:
             if stays:
                 with contextlib.suppress(NotFound):
-                    await resource_type_of(row["resolved_type"], row["name"]).release(
+                    await resource_type_of(row["resolved_type"], row["name"]).prepare_retain(
                         self.context_for(row)
                     )
-                await self.commit(db, row)
+                await self.commit_if_irreversible(db, row)
             await rows.delete(db, RESOURCES, RESOURCES.c.id == row["id"])
             await stacks.record_event(db, self.service, self.stack, event_row)
         row["action"] = "GONE"
@@ -432,11 +443,11 @@ class ConvergePass(ReconcilePass):
 
     async def _fail(self, failed: list[Row], reason: str = "") -> None:
         """Fail the stack with the first failure's reason, and roll back if enabled."""
-        async with self.writing() as db:
+        async with self.transaction() as db:
             await stacks.interrupt(db, self.service, self.stack["id"])
         action = self.stack["action"]
         failure_reason = (
-            failure(action, failed[0], failed[0]["reason"])
+            failure_message(action, failed[0], failed[0]["reason"])
             if failed
             else reason or f"{action.title()} timed out"
         )
@@ -450,10 +461,15 @@ class ConvergePass(ReconcilePass):
             if self.stack["previous_definition"] is None
             else {"definition": self.stack["previous_definition"]}
         )
-        rollback_columns |= {"revision": self.stack["revision"] + 1, "started_us": self.service.now_us()}
-        async with self.writing() as db:
+        rollback_columns |= {
+            "revision": self.stack["revision"] + 1,
+            "started_us": self.service.now_us(),
+        }
+        async with self.transaction() as db:
             await rollback.undo(db, self.stack["id"])
-            await self._set_stack_status(IN_PROGRESS, failure_reason, action=ROLLBACK, **rollback_columns)
+            await self._set_stack_status(
+                IN_PROGRESS, failure_reason, action=ROLLBACK, **rollback_columns
+            )
 
     async def _refresh_attributes(
         self, resolved: ResolvedTemplate, current: Mapping[str, Row]
@@ -470,7 +486,7 @@ class ConvergePass(ReconcilePass):
                 )
                 if attributes != row["attributes"]:
                     row["attributes"] = attributes
-                    async with self.writing() as db:
+                    async with self.transaction() as db:
                         await rows.update(db, RESOURCES, row["id"], {"attributes": attributes})
             except (NotFound, Refused, Unavailable):
                 continue  # The outputs keep the attributes that were read earlier.
@@ -482,7 +498,7 @@ class ConvergePass(ReconcilePass):
         try:
             exported = (await self.service.offload(resolved.exported)).items()
             export_values = {name: None if value is UNKNOWN else value for name, value in exported}
-            async with self.writing() as db:
+            async with self.transaction() as db:
                 export_error = await exports.publish(db, self.service, self.stack, export_values)
         except TemplateFault as error:
             export_error = error.message
@@ -490,19 +506,19 @@ class ConvergePass(ReconcilePass):
             await self._set_stack_status(FAILED, export_error)
         else:
             text = f"Stack {action} completed successfully"
-            async with self.writing() as db:
+            async with self.transaction() as db:
                 if resolved.restoring:
-                    await snapshots.end_restoration(db, self.stack["id"])
+                    await snapshots.end_restore(db, self.stack["id"])
                 await self._set_stack_status(COMPLETE, text)
 
-    async def _end_removal(self) -> None:
+    async def _finish_delete(self) -> None:
         """Finish the deletion or rollback of a stack that has no resources left."""
-        async with self.writing() as db:
+        async with self.transaction() as db:
             await exports.remove(db, self.stack["id"])
             await change_sets.delete_for_stack(db, self.stack["id"])
         deleted_columns: Row = {}
         if self.stack["action"] == DELETE:
-            if not await self._remove_snapshots():
+            if not await self._delete_snapshots():
                 return
             remaining_definition = retained_definition(self.stack["definition"])
             deleted_columns = {
@@ -513,13 +529,13 @@ class ConvergePass(ReconcilePass):
         text = f"Stack {self.stack['action']} completed successfully"
         await self._set_stack_status(COMPLETE, text, **deleted_columns)
 
-    async def _remove_snapshots(self) -> bool:
+    async def _delete_snapshots(self) -> bool:
         """Delete the stack's snapshots and return True once they are all gone."""
         try:
             async with self.service.database.read() as db:
-                snapshot_rows = await snapshots.of_stack(db, self.stack["id"])
+                snapshot_rows = await snapshots.list_for_stack(db, self.stack["id"])
             for snapshot in snapshot_rows:
-                async with self.writing() as db:
+                async with self.transaction() as db:
                     row = await rows.by_id(db, snapshots.TABLE, snapshot["id"])
                     if row is not None:
                         await snapshots.remove(db, self.service, self.stack, row)
@@ -553,14 +569,14 @@ class NestedCleanup(ConvergePass):
         return await self._clean_up([row for row in resources if row["action"] != "GONE"], set())
 
     @contextlib.asynccontextmanager
-    async def writing(self) -> AsyncIterator[Connection]:
+    async def transaction(self) -> AsyncIterator[Connection]:
         """Open a transaction. Raises Superseded if the root stack's operation has changed."""
-        async with self._parent.writing() as db:
+        async with self._parent.transaction() as db:
             yield db
 
-    async def commit(self, db: Connection, row: Row) -> None:
+    async def commit_if_irreversible(self, db: Connection, row: Row) -> None:
         """Make the root stack's update final if removing `row` discards state."""
-        await self._parent.commit(db, row)
+        await self._parent.commit_if_irreversible(db, row)
 
     def survives_rollback(self, row: Row) -> bool:
         """Return True if the root stack is rolling back and must not delete `row`."""

@@ -27,17 +27,20 @@ async def is_paused_by_hook(
 ) -> bool:
     """Return True if a resource is paused at a hook, until an `unset_hook` signal."""
     hook_marker, data = [hook, reconcile_pass.stack["revision"]], {} if row is None else row["data"]
-    if not has_hook(reconcile_pass.stack, desired["name"], hook) or data.get("cleared") == hook_marker:
+    if (
+        not has_hook(reconcile_pass.stack, desired["name"], hook)
+        or data.get("cleared") == hook_marker
+    ):
         return False
     if data.get("hook") != hook_marker:
         text = pause_reason(hook)
-        async with reconcile_pass.writing() as db:
+        async with reconcile_pass.transaction() as db:
             if row is None:
                 row = {**desired, "action": INIT, "status": COMPLETE, "revision": 0}
                 row |= {"reason": text, "data": {"hook": hook_marker}, "properties": {}}
                 await rows.insert(db, RESOURCES, row)
             else:
-                new_data = {**(await reconcile_pass.current(db, row))["data"], "hook": hook_marker}
+                new_data = {**(await reconcile_pass.reload(db, row))["data"], "hook": hook_marker}
                 await rows.update(db, RESOURCES, row["id"], {"data": new_data})
             await stacks.record_event(
                 db, reconcile_pass.service, reconcile_pass.stack, {**row, "reason": text}

@@ -1,7 +1,7 @@
 """Base class for reconcile passes over one stack.
 
 A pass writes only while the stack's revision, action and status are those that it started with. See
-`ReconcilePass.writing`.
+`ReconcilePass.transaction`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from stackd.template.definition import without_secrets
 
 log = logging.getLogger("ringstack.stacks")
 
-TIMEOUT_MIN = 60
+DEFAULT_TIMEOUT_MINUTES = 60
 TIME_SLICE_US = (
     1_000_000  # After this time, a pass starts no further batch, because its data is stale.
 )
@@ -38,7 +38,7 @@ OWNER_HAS_NO_ROLE = (
     "project member to take ownership."
 )
 STATE_COLUMNS = ("revision", "action", "status")
-STATE = sa.select(*stacks.TABLE.c[STATE_COLUMNS]).where(
+SELECT_STATE = sa.select(*stacks.TABLE.c[STATE_COLUMNS]).where(
     stacks.TABLE.c.id == sa.bindparam("stack_id")
 )
 
@@ -53,20 +53,20 @@ class ReconcilePass:
     def __init__(self, service: Service, stack: Row) -> None:
         self.service, self.stack = service, stack
         self.made_progress = False
-        self._until_us = service.now_us() + TIME_SLICE_US
+        self._slice_end_us = service.now_us() + TIME_SLICE_US
 
     async def run_once(self) -> bool:
         """Run the pass and return True if it made progress."""
         owner = self.stack["project_id"], self.stack["user_id"]
         async with self.service.database.read() as db:
-            resource_rows = await stacks.resources_of(db, self.stack["id"])
+            resource_rows = await stacks.list_resources(db, self.stack["id"])
             roles = await self.service.roles_of(db, *owner)
         try:
             if not roles:
                 await self._set_stack_status(FAILED, OWNER_HAS_NO_ROLE)
                 return self.made_progress
             try:
-                await self.act(resource_rows)
+                await self.reconcile(resource_rows)
             # An older release may have accepted this template.
             except TemplateFault as error:
                 secrets = self.stack["definition"].get("secrets") or ()
@@ -81,24 +81,24 @@ class ReconcilePass:
         """Fail the stack, because no later pass could make progress."""
         await self._set_stack_status(FAILED, reason)
 
-    async def act(self, resource_rows: list[Row]) -> None:
+    async def reconcile(self, resource_rows: list[Row]) -> None:
         """Perform all work that is possible now on these resources. Raises Superseded."""
         raise NotImplementedError
 
     @contextlib.asynccontextmanager
-    async def writing(self) -> AsyncIterator[Connection]:
+    async def transaction(self) -> AsyncIterator[Connection]:
         """Open a transaction that other services can join.
 
         Raises:
             Superseded: The stack's revision, action or status has changed since the pass began.
         """
-        async with self.service.database.together() as db:
-            latest = await rows.fetch_one(db, STATE, {"stack_id": self.stack["id"]})
+        async with self.service.database.shared_transaction() as db:
+            latest = await rows.fetch_one(db, SELECT_STATE, {"stack_id": self.stack["id"]})
             if latest != {name: self.stack[name] for name in STATE_COLUMNS}:
                 raise Superseded
             yield db
 
-    async def current(self, db: Connection, row: Row) -> Row:
+    async def reload(self, db: Connection, row: Row) -> Row:
         """Re-read a resource's row, including signals received since it was loaded.
 
         Raises:
@@ -115,10 +115,10 @@ class ReconcilePass:
 
     def _time_slice_expired(self) -> bool:
         """Return True if this pass has made progress and used its time slice."""
-        return self.made_progress and self.service.now_us() > self._until_us
+        return self.made_progress and self.service.now_us() > self._slice_end_us
 
     def _timed_out(self) -> bool:
-        minutes = self.stack["timeout_min"] or TIMEOUT_MIN
+        minutes = self.stack["timeout_min"] or DEFAULT_TIMEOUT_MINUTES
         return bool(self.service.now_us() > self.stack["started_us"] + minutes * 60_000_000)
 
     async def set_resource_status(self, row: Row, **columns: Any) -> None:
@@ -127,7 +127,7 @@ class ReconcilePass:
             columns["reason"] = await self.service.offload(
                 stacks.without_hidden, self.stack, columns["reason"]
             )
-        async with self.writing() as db:
+        async with self.transaction() as db:
             await self._record(db, row, **columns)
 
     async def _record(
@@ -135,7 +135,7 @@ class ReconcilePass:
     ) -> None:
         """Record a result in an open transaction. `more` is merged into the resource data."""
         if more:
-            columns["data"] = {**(await self.current(db, row))["data"], **more}
+            columns["data"] = {**(await self.reload(db, row))["data"], **more}
         columns["updated_us"] = self.service.now_us()
         row |= columns
         await rows.update(db, RESOURCES, row["id"], columns)
@@ -144,13 +144,13 @@ class ReconcilePass:
 
     async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
         """Set the stack's status and reason at the end of an operation."""
-        async with self.writing() as db:
-            await stacks.change(
+        async with self.transaction() as db:
+            await stacks.update_stack(
                 db, self.service, self.stack, status=status, reason=reason, **columns
             )
         self.made_progress = True
 
 
-def failure(action: str, row: Row, reason: str) -> str:
+def failure_message(action: str, row: Row, reason: str) -> str:
     """Return a failure reason that names the failed resource."""
     return f"Resource {action} failed: resources.{row['name']}: {reason}"

@@ -10,9 +10,9 @@ from stackd.db.stacks import (
     DELETE,
     FAILED,
     IN_PROGRESS,
-    REJECTED,
     RETIRED_DEPENDENCIES,
     UPDATE,
+    UPDATE_REJECTED,
 )
 from stackd.resources.registry import (
     resource_type_of,
@@ -39,11 +39,11 @@ def unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
     ]
 
 
-def failures(resources: Iterable[Row], revision: int) -> list[Row]:
+def failed_resources(resources: Iterable[Row], revision: int) -> list[Row]:
     """Return the resources that failed in `revision`, or whose update it rejected."""
     failed = []
     for row in resources:
-        rejected_in, reason = row["data"].get(REJECTED, (None, ""))
+        rejected_in, reason = row["data"].get(UPDATE_REJECTED, (None, ""))
         if rejected_in == revision:
             failed.append({**row, "reason": reason})
         elif row["status"] == FAILED and row["revision"] == revision:

@@ -23,12 +23,12 @@ from stackd.db.stacks import (
     IN_PROGRESS,
     INIT,
     NEEDS_UPDATE,
-    REJECTED,
-    RELEASED,
+    PORTS_RELEASED,
     RESOURCES,
     RETIRED_DEPENDENCIES,
     ROLLBACK,
     UPDATE,
+    UPDATE_REJECTED,
 )
 from stackd.engine import retirement
 from stackd.engine.hooks import is_paused_by_hook
@@ -37,7 +37,7 @@ from stackd.engine.resource_state import (
     dependencies_of,
     is_partly_updated,
 )
-from stackd.engine.stack_actions import drift, exists
+from stackd.engine.stack_actions import drifted_properties, exists
 from stackd.fault import (
     PROGRAMMING_ERRORS,
     TemplateFault,
@@ -45,24 +45,24 @@ from stackd.fault import (
 )
 from stackd.resources import ignored_changes, references
 from stackd.resources.base import IN_PLACE, ResourceContext, ResourceType
-from stackd.resources.nested import Nested
+from stackd.resources.nested import NestedStack
 from stackd.resources.registry import (
     UnsupportedUpdate,
     check_external,
     check_supported,
     is_broken,
     plan_update,
-    properties_of,
+    resolve_resource,
     resource_type_of,
 )
 from stackd.restore import MARK
 from stackd.template.definition import ResolvedTemplate
-from stackd.template.hot import RESOURCES_MAX, Definition
+from stackd.template.hot import RESOURCES_MAX, ResourceDefinition
 
 log = logging.getLogger("ringstack.stacks")
 
 ROWS_MAX = 2 * RESOURCES_MAX  # Replaced resources remain until all new ones exist.
-TOO_MANY = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
+TOO_MANY_RESOURCES = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
 
 
 class ResourceUpdater:
@@ -91,7 +91,7 @@ class ResourceUpdater:
         async with self._service.database.read() as db:
             count = await rows.count(db, RESOURCES, *in_other_stacks, *is_live)
         if count + len(resolved.resources) > RESOURCES_MAX:
-            raise TemplateFault(TOO_MANY, kind="RequestLimitExceeded")
+            raise TemplateFault(TOO_MANY_RESOURCES, kind="RequestLimitExceeded")
 
     def _in_tree(self) -> sa.ColumnElement[bool]:
         """Return a condition that matches the resources of the whole stack tree."""
@@ -100,14 +100,16 @@ class ResourceUpdater:
         return RESOURCES.c.stack_id.in_(tree)
 
     async def start(
-        self, resolved: ResolvedTemplate, definition: Definition, row: Row | None
+        self, resolved: ResolvedTemplate, definition: ResourceDefinition, row: Row | None
     ) -> None:
         """Start creating or updating a resource. A rejected request fails the resource."""
         name = definition.name
         type_name = resolved.environment.type_of(name, definition.type)
         desired = self._new_row(definition, type_name, resolved.dependencies[name])
         try:
-            type_name, resource_type, properties = await self._service.offload(properties_of, resolved, name)
+            type_name, resource_type, properties = await self._service.offload(
+                resolve_resource, resolved, name
+            )
             if row is not None:
                 check_external(type_name, row)
             desired["resolved_type"] = type_name
@@ -131,14 +133,20 @@ class ResourceUpdater:
         except Unavailable as error:
             log.info("%s of %s waits: %s", name, self._stack["name"], error.message)
         except PROGRAMMING_ERRORS as error:
-            await self._record_failure(desired, row, report_internal_error(error, self._stack["id"]))
+            await self._record_failure(
+                desired, row, report_internal_error(error, self._stack["id"])
+            )
 
     async def _create_or_update(
         self, resolved: ResolvedTemplate, resource_type: ResourceType, desired: Row, row: Row | None
     ) -> None:
         """Start the action that turns the current resource `row` into the definition `desired`."""
-        name, type_name, properties = desired["name"], desired["resolved_type"], desired["properties"]
-        restored = resolved.restored(name)
+        name, type_name, properties = (
+            desired["name"],
+            desired["resolved_type"],
+            desired["properties"],
+        )
+        restored = resolved.restore_entry(name)
         if row is None or row["physical_id"] is None:
             if not await is_paused_by_hook(self._pass, "pre-create", desired, row):
                 await self._replace(resolved, resource_type, desired, row)
@@ -146,8 +154,8 @@ class ResourceUpdater:
         if is_partly_updated(row) and await self._was_deleted_externally(row):
             return
         context = self._pass.context_for(row)
-        live = await drift(resolved, context, type_name)
-        unchanged = await references.unchanged(context, type_name, properties)
+        live = await drifted_properties(resolved, context, type_name)
+        unchanged = await references.equivalent_properties(context, type_name, properties)
         compared = properties
         if self._stack["action"] == ROLLBACK:
             compared = resource_type.rollback_properties(row["properties"], properties)
@@ -155,7 +163,7 @@ class ResourceUpdater:
         # The hook applies even if nothing changes.
         if await is_paused_by_hook(self._pass, "pre-update", desired, row):
             return
-        if action := resolved.restricted(name, changes, is_same=in_place):
+        if action := resolved.restricted_action(name, changes, is_same=in_place):
             reason = f"ResourceActionRestricted: {action} is restricted for resource."
             await self._reject(row, reason)
             return
@@ -174,10 +182,10 @@ class ResourceUpdater:
         except UnsupportedUpdate as error:
             await self._reject(row, error.message)
             return
-        if row["data"].get(RELEASED):
+        if row["data"].get(PORTS_RELEASED):
             if not await self._reclaim_ports(row):
                 return
-            changes = dict.fromkeys(resource_type.reapplied, IN_PLACE) | changes
+            changes = dict.fromkeys(resource_type.reapplied_properties, IN_PLACE) | changes
         pending_restore = restored if restore.is_pending(restored, row) else {}
         await self._update(resource_type, row, desired, changes, pending_restore)
 
@@ -185,13 +193,16 @@ class ResourceUpdater:
         self, resolved: ResolvedTemplate, resource_type: ResourceType, desired: Row, row: Row | None
     ) -> None:
         """Put a matching retired resource in the place of `row`, or else create a new one."""
-        restored = resolved.restored(desired["name"])
+        restored = resolved.restore_entry(desired["name"])
         if await self._reinstate(desired, row, restored):
             return
         if row is None or await self._prepare_for_replace(row):
             desired["data"] = {MARK: resolved.restoring["mark"]} if resolved.restoring else {}
             await self._create(
-                resource_type, desired, row, restore.restore_properties(restored, desired["properties"])
+                resource_type,
+                desired,
+                row,
+                restore.restore_properties(restored, desired["properties"]),
             )
 
     async def _reinstate(
@@ -202,8 +213,8 @@ class ResourceUpdater:
         match = await retirement.find_reusable(retired, desired, restored, exact=exact)
         if match is None:
             return False
-        async with self._pass.writing() as db:
-            await retirement.reinstate(db, await self._pass.current(db, match), row)
+        async with self._pass.transaction() as db:
+            await retirement.reinstate(db, await self._pass.reload(db, match), row)
         self._pass.made_progress = True  # The next pass updates it like any other current resource.
         return True
 
@@ -217,9 +228,9 @@ class ResourceUpdater:
     async def _reject(self, row: Row, reason: str) -> None:
         """Fail the stack operation. As in Heat, the untouched resource keeps its status."""
         event = {**row, "action": UPDATE, "status": FAILED, "reason": reason}
-        async with self._pass.writing() as db:
-            data = (await self._pass.current(db, row))["data"]
-            data[REJECTED] = [self._stack["revision"], reason]
+        async with self._pass.transaction() as db:
+            data = (await self._pass.reload(db, row))["data"]
+            data[UPDATE_REJECTED] = [self._stack["revision"], reason]
             await rows.update(db, RESOURCES, row["id"], {"data": data})
             await stacks.record_event(db, self._service, self._stack, event)
         self._pass.made_progress = True
@@ -239,7 +250,9 @@ class ResourceUpdater:
             return True
         return False
 
-    def _new_row(self, definition: Definition, type_name: str, dependencies: Iterable[str]) -> Row:
+    def _new_row(
+        self, definition: ResourceDefinition, type_name: str, dependencies: Iterable[str]
+    ) -> Row:
         now_us = self._service.now_us()
         return {
             "id": self._service.new_id(),
@@ -273,13 +286,15 @@ class ResourceUpdater:
             return True
         resource_type = resource_type_of(row["resolved_type"], row["name"])
         try:
-            async with self._pass.writing() as db:
+            async with self._pass.transaction() as db:
                 if await resource_type.release_for_replacement(self._pass.context_for(row)):
                     return True
-                if resource_type.reapplied:
-                    data = (await self._pass.current(db, row))["data"]
-                    self._pass.made_progress |= not data.get(RELEASED)
-                    await rows.update(db, RESOURCES, row["id"], {"data": {**data, RELEASED: True}})
+                if resource_type.reapplied_properties:
+                    data = (await self._pass.reload(db, row))["data"]
+                    self._pass.made_progress |= not data.get(PORTS_RELEASED)
+                    await rows.update(
+                        db, RESOURCES, row["id"], {"data": {**data, PORTS_RELEASED: True}}
+                    )
                 elif not is_broken(row):
                     columns = {
                         "action": CHECK,
@@ -293,14 +308,18 @@ class ResourceUpdater:
         return False
 
     async def _create(
-        self, resource_type: ResourceType, desired: Row, previous: Row | None, properties: Mapping[str, Any]
+        self,
+        resource_type: ResourceType,
+        desired: Row,
+        previous: Row | None,
+        properties: Mapping[str, Any],
     ) -> None:
         """Create a physical resource, insert its row and retire the old one atomically."""
         context = ResourceContext(self._service, self._stack, desired, properties)
-        await resource_type.prepare(context)
-        async with self._pass.writing() as db:
+        await resource_type.prepare_create(context)
+        async with self._pass.transaction() as db:
             if await rows.count(db, RESOURCES, self._in_tree()) >= ROWS_MAX:
-                raise Refused("RequestLimitExceeded", TOO_MANY)
+                raise Refused("RequestLimitExceeded", TOO_MANY_RESOURCES)
             desired["physical_id"] = await resource_type.create(context)
             await references.record(context, resource_type)
             desired["data"] = context.data
@@ -314,34 +333,45 @@ class ResourceUpdater:
 
     async def _adopt(self, resource_type: ResourceType, row: Row, desired: Row) -> None:
         """Adopt a physical resource that another stack abandoned."""
-        if row["physical_id"] == abandon_adopt.NESTED_STACK and not isinstance(resource_type, Nested):
+        if row["physical_id"] == abandon_adopt.NESTED_STACK and not isinstance(
+            resource_type, NestedStack
+        ):
             raise Refused("NotFound", abandon_adopt.NO_RESOURCE_ID)
         row = {**row, "resolved_type": desired["resolved_type"], "type": desired["type"]}
         preserved = ("id", "physical_id", "data", "created_us")
         columns = {name: value for name, value in desired.items() if name not in preserved}
-        extra_data = await resource_type.fetch(
+        extra_data = await resource_type.prepare_update(
             ResourceContext(self._service, self._stack, row, desired["properties"])
         )
-        async with self._pass.writing() as db:
+        async with self._pass.transaction() as db:
             latest = {
-                **await self._pass.current(db, row),
+                **await self._pass.reload(db, row),
                 "resolved_type": row["resolved_type"],
                 "type": row["type"],
             }
             context = ResourceContext(self._service, self._stack, latest, desired["properties"])
             context.data |= extra_data
-            columns |= {"physical_id": await resource_type.adopt(context), "data": context.data, "action": ADOPT}
+            columns |= {
+                "physical_id": await resource_type.adopt(context),
+                "data": context.data,
+                "action": ADOPT,
+            }
             await rows.update(db, RESOURCES, row["id"], columns)
             await stacks.record_event(db, self._service, self._stack, {**row, **columns})
         self._pass.made_progress = True
 
     async def _update(
-        self, resource_type: ResourceType, row: Row, desired: Row, changes: Mapping[str, str], pending_restore: Row
+        self,
+        resource_type: ResourceType,
+        row: Row,
+        desired: Row,
+        changes: Mapping[str, str],
+        pending_restore: Row,
     ) -> None:
         """Update a resource in place, which may change only its row.
 
-        If `pending_restore` is a restore entry, the contents are overwritten from its snapshot. A previously
-        failed update is retried.
+        If `pending_restore` is a restore entry, the contents are overwritten from its snapshot. A
+        previously failed update is retried.
         """
         copied_columns = {
             "revision",
@@ -362,21 +392,23 @@ class ResourceUpdater:
             dict[str, Any](),
         )
         if needs_update:
-            extra_data = await resource_type.fetch(
+            extra_data = await resource_type.prepare_update(
                 ResourceContext(self._service, self._stack, row | type_columns, properties)
             )
-        async with self._pass.writing() as db:
-            latest = await self._pass.current(db, row)
+        async with self._pass.transaction() as db:
+            latest = await self._pass.reload(db, row)
             context = ResourceContext(self._service, self._stack, latest | type_columns, properties)
             context.data |= extra_data
-            for flag in (NEEDS_UPDATE, REJECTED, RELEASED):
+            for flag in (NEEDS_UPDATE, UPDATE_REJECTED, PORTS_RELEASED):
                 context.data.pop(flag, None)
-            if isinstance(resource_type, Nested) and (
+            if isinstance(resource_type, NestedStack) and (
                 dropped_dependencies := dependencies_of(latest) - set(desired["requires"])
             ):
                 context.data[RETIRED_DEPENDENCIES] = sorted(dropped_dependencies)
             if needs_update:
-                await resource_type.update(context, {name: properties.get(name) for name in changes})
+                await resource_type.update(
+                    context, {name: properties.get(name) for name in changes}
+                )
                 context.data |= {MARK: pending_restore["mark"]} if pending_restore else {}
                 columns |= {"action": UPDATE, "status": IN_PROGRESS}
                 columns |= {name: desired[name] for name in ("updated_us", "reason")}
@@ -392,7 +424,7 @@ class ResourceUpdater:
     async def _record_failure(self, desired: Row, row: Row | None, reason: str) -> None:
         """Record a resource as failed, whether or not it existed before."""
         failed = {"status": FAILED, "reason": reason, "revision": self._stack["revision"]}
-        async with self._pass.writing() as db:
+        async with self._pass.transaction() as db:
             if row is None:
                 desired |= failed
                 await rows.insert(db, RESOURCES, desired)

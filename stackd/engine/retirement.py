@@ -41,7 +41,7 @@ async def health_problem(context: ResourceContext) -> str:
     resource_type = resource_type_of(context.row["resolved_type"], context.row["name"])
     try:
         if isinstance(resource_type, RestResource):
-            await resource_type.check(context)
+            await resource_type.check_health(context)
         else:
             await resource_type.live_properties(context)
     except NeedsAdmin:
@@ -70,9 +70,9 @@ async def find_reusable(
     type_name, properties = requested["resolved_type"], requested["properties"]
     matches: list[tuple[bool, ResourceContext]] = []
     for context in retired:
-        if context.row["action"] == DELETE and not context.data.get(stacks.UNTOUCHED):
+        if context.row["action"] == DELETE and not context.data.get(stacks.DELETE_REJECTED):
             continue
-        unchanged = await references.unchanged(context, type_name, properties)
+        unchanged = await references.equivalent_properties(context, type_name, properties)
         in_place, changes = plan_update(context.row, type_name, properties, unchanged, restored)
         if in_place and UNSUPPORTED not in changes.values() and not (exact and changes):
             matches.insert(0, (bool(changes), context))
@@ -145,7 +145,7 @@ async def commit_update(db: Connection, stack: Row) -> None:
     """
     if stack["owner_id"] is not None or stack["action"] != stacks.UPDATE or is_committed(stack):
         return
-    previous = {**restore.stopped(stack["definition"]), COMMITTED: stack["revision"]}
+    previous = {**restore.without_mark(stack["definition"]), COMMITTED: stack["revision"]}
     await rows.update(db, stacks.TABLE, stack["id"], {"previous_definition": previous})
     await stacks.set_rollback_point(db, stack["id"])
     stack["previous_definition"] = previous

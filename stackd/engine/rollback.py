@@ -18,7 +18,8 @@ async def restore_replaced(
 ) -> None:
     """Reinstate the predecessor of each resource for which `should_revert` returns True.
 
-    `should_revert` receives the resource and the replaced ones of the same name. Nested stacks are included.
+    `should_revert` receives the resource and the replaced ones of the same name. Nested stacks are
+    included.
     """
     table, retired_by_name = stacks.RESOURCES, defaultdict[tuple[str, str], list[Row]](list)
     statement = table.select().where(table.c.stack_id.in_(stacks.tree(stack_id)))
@@ -29,8 +30,14 @@ async def restore_replaced(
     changed_stacks = set()
     for new in resource_rows:
         retired = retired_by_name[new["stack_id"], new["name"]]
-        if not new["replaced"] and should_revert(new, retired) and (original := _original_resource(retired)):
-            data = {key: value for key, value in original["data"].items() if key != REPLACED_EARLIER}
+        if (
+            not new["replaced"]
+            and should_revert(new, retired)
+            and (original := _original_resource(retired))
+        ):
+            data = {
+                key: value for key, value in original["data"].items() if key != REPLACED_EARLIER
+            }
             await rows.update(db, table, new["id"], {"replaced": True})
             await rows.update(db, table, original["id"], {"replaced": False, "data": data})
             changed_stacks.add(new["stack_id"])

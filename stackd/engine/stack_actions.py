@@ -21,7 +21,7 @@ from stackd.db.stacks import (
     STACK_ACTIONS,
     SUSPEND,
 )
-from stackd.engine.reconcile_pass import ReconcilePass, failure
+from stackd.engine.reconcile_pass import ReconcilePass, failure_message
 from stackd.fault import (
     PROGRAMMING_ERRORS,
     report_internal_error,
@@ -36,7 +36,7 @@ log = logging.getLogger("ringstack.stacks")
 class StackActionPass(ReconcilePass):
     """Pass that acts on resources in dependency order, or in reverse for suspend."""
 
-    async def act(self, resource_rows: list[Row]) -> None:
+    async def reconcile(self, resource_rows: list[Row]) -> None:
         """Poll started resources, then start ready ones in batches while they complete."""
         action, revision = self.stack["action"], self.stack["revision"]
         resource_rows = [row for row in resource_rows if not row["replaced"]]
@@ -52,9 +52,11 @@ class StackActionPass(ReconcilePass):
         predecessors = _predecessors(existing, backwards=action == SUSPEND)
         remaining = [row for row in existing if row["revision"] != revision]
         while batch := [row for row in remaining if waiting.isdisjoint(predecessors[row["name"]])]:
-            remaining = [row for row in remaining if not waiting.isdisjoint(predecessors[row["name"]])]
+            remaining = [
+                row for row in remaining if not waiting.isdisjoint(predecessors[row["name"]])
+            ]
             for row in batch:
-                await self._begin(row)
+                await self._start_action(row)
             for row in batch:
                 if row["status"] == IN_PROGRESS:
                     await self._poll_action(row)
@@ -75,7 +77,7 @@ class StackActionPass(ReconcilePass):
         if failed:
             status, reason = (
                 FAILED,
-                failure(action, failed[0], failed[0]["reason"] or "not found yet"),
+                failure_message(action, failed[0], failed[0]["reason"] or "not found yet"),
             )
         elif waiting:  # These resources were never reached.
             status, reason = FAILED, f"{action.title()} timed out"
@@ -83,20 +85,20 @@ class StackActionPass(ReconcilePass):
 
     async def _set_stack_status(self, status: str, reason: str, **columns: Any) -> None:
         """End the stack action and its snapshot, on both success and failure."""
-        async with self.writing() as db:
+        async with self.transaction() as db:
             if self.stack["action"] == SNAPSHOT:
                 await snapshots.end(db, self.service, self.stack, status, reason)
             elif status == FAILED:
                 await stacks.interrupt(db, self.service, self.stack["id"])
             await super()._set_stack_status(status, reason, **columns)
 
-    async def _begin(self, row: Row) -> None:
+    async def _start_action(self, row: Row) -> None:
         columns: Row = {"action": self.stack["action"], "status": IN_PROGRESS}
         columns |= {"reason": "state changed", "revision": self.stack["revision"]}
         try:
-            async with self.writing() as db:
-                context = self.context_for(await self.current(db, row))
-                await resource_type_of(row["resolved_type"], row["name"]).act(
+            async with self.transaction() as db:
+                context = self.context_for(await self.reload(db, row))
+                await resource_type_of(row["resolved_type"], row["name"]).start_action(
                     context, columns["action"]
                 )
                 columns["data"] = context.data
@@ -138,7 +140,9 @@ def _predecessors(resource_rows: list[Row], *, backwards: bool) -> dict[str, set
     return predecessors
 
 
-async def drift(resolved: ResolvedTemplate, context: ResourceContext, type_name: str) -> dict[str, Any]:
+async def drifted_properties(
+    resolved: ResolvedTemplate, context: ResourceContext, type_name: str
+) -> dict[str, Any]:
     """Return a resource's live properties if the update uses `converge`.
 
     Both the preview and the update call this.
@@ -149,7 +153,11 @@ async def drift(resolved: ResolvedTemplate, context: ResourceContext, type_name:
     row = context.row
     should_query = resolved.converges and exists(row) and not is_broken(row)
     should_query = should_query and is_same_type(row["resolved_type"], type_name)
-    return await resource_type_of(type_name, row["name"]).live_properties(context) if should_query else {}
+    return (
+        await resource_type_of(type_name, row["name"]).live_properties(context)
+        if should_query
+        else {}
+    )
 
 
 def exists(row: Row) -> bool:

@@ -12,7 +12,7 @@ from stackd.resources.rest_resource import RestResource, service_attributes
 
 COMPARISONS = ("le", "ge", "eq", "lt", "gt", "ne")
 URLS = Property("list", change=IN_PLACE, description="URLs that are notified of the alarm state")
-COMMON = {
+COMMON_PROPERTIES = {
     "alarm_actions": URLS,
     "ok_actions": URLS,
     "insufficient_data_actions": URLS,
@@ -41,7 +41,7 @@ class Alarm(RestResource):
 
     path = "/alarming/v2/alarms"
     singular = "alarm"
-    kind: ClassVar[str]
+    alarm_type: ClassVar[str]
     rule: ClassVar[Mapping[str, Property]]
     attributes: ClassVar = service_attributes("state", "state_reason", "show")
 
@@ -49,19 +49,25 @@ class Alarm(RestResource):
         """Build the alarm's rule from its properties."""
         return {name: values[name] for name in self.rule if values.get(name) is not None}
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the complete request body for the alarm."""
-        common = {name: properties[name] for name in COMMON if properties.get(name) is not None}
+        common = {
+            name: properties[name] for name in COMMON_PROPERTIES if properties.get(name) is not None
+        }
         rule = self.build_rule(properties)
         return {
             **common,
             "name": context.generated_name(),
-            "type": self.kind,
-            f"{self.kind}_rule": rule,
+            "type": self.alarm_type,
+            f"{self.alarm_type}_rule": rule,
         }
 
     async def create(self, context: ResourceContext) -> str:
-        alarm = await self.request(context, "POST", self.path, await self.body(context, context.properties))
+        alarm = await self.request(
+            context, "POST", self.path, await self.request_body(context, context.properties)
+        )
         return str(alarm["alarm_id"])
 
     async def show(self, context: ResourceContext) -> dict[str, Any]:
@@ -72,7 +78,7 @@ class Alarm(RestResource):
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return the current values of the properties that the template sets."""
         alarm = await self.show(context)
-        live = {**alarm[f"{self.kind}_rule"], **alarm}
+        live = {**alarm[f"{self.alarm_type}_rule"], **alarm}
         template_values = context.properties
         return {
             name: live[name] for name in self.properties if template_values.get(name) is not None
@@ -81,17 +87,17 @@ class Alarm(RestResource):
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Replace the alarm's definition, preserving its state."""
         del changed
-        await self._put(context, await self.body(context, context.properties))
+        await self._put(context, await self.request_body(context, context.properties))
 
     async def _put(self, context: ResourceContext, body: Mapping[str, Any]) -> None:
         state = (await self.show(context))["state"]
         await self.request(context, "PUT", f"{self.path}/{context.id}", {**body, "state": state})
 
-    async def act(self, context: ResourceContext, action: str) -> None:
+    async def start_action(self, context: ResourceContext, action: str) -> None:
         """Disable the alarm on suspend and restore its `enabled` setting on resume."""
-        await super().act(context, action)
+        await super().start_action(context, action)
         if action in {SUSPEND, RESUME}:
-            body = await self.body(context, context.properties)
+            body = await self.request_body(context, context.properties)
             is_enabled = action == RESUME and context.properties["enabled"]
             await self._put(context, {**body, "enabled": is_enabled})
 
@@ -102,9 +108,9 @@ class Composite(Alarm):
     Its rule is `{"operator": "and" or "or", "rules": […]}`.
     """
 
-    kind = "composite"
+    alarm_type = "composite"
     rule: ClassVar = {"composite_rule": Property("map", required=True, change=IN_PLACE)}
-    properties: ClassVar = {**rule, **COMMON}
+    properties: ClassVar = {**rule, **COMMON_PROPERTIES}
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, requiring both `operator` and `rules`."""
@@ -135,60 +141,60 @@ class Composite(Alarm):
 class EventAlarm(Alarm):
     """OS::Aodh::EventAlarm: an alarm triggered by matching events."""
 
-    kind = "event"
+    alarm_type = "event"
     rule: ClassVar = {
         "event_type": Property(default="*", change=IN_PLACE),
         "query": Property("list", change=IN_PLACE),
     }
-    properties: ClassVar = {**rule, **COMMON}
+    properties: ClassVar = {**rule, **COMMON_PROPERTIES}
 
 
 class PrometheusAlarm(Alarm):
     """OS::Aodh::PrometheusAlarm: a threshold alarm on a Prometheus query."""
 
-    kind = "prometheus"
+    alarm_type = "prometheus"
     rule: ClassVar = {"query": REQUIRED, **COMPARISON_PROPERTIES}
-    properties: ClassVar = {**rule, **COMMON}
+    properties: ClassVar = {**rule, **COMMON_PROPERTIES}
 
 
 class ResourceAlarm(Alarm):
     """OS::Aodh::GnocchiResourcesAlarm: a threshold alarm on one resource's metric."""
 
-    kind = "gnocchi_resources_threshold"
+    alarm_type = "gnocchi_resources_threshold"
     rule: ClassVar = {
         "metric": REQUIRED,
         "resource_id": REQUIRED,
         "resource_type": REQUIRED,
         **METRIC_PROPERTIES,
     }
-    properties: ClassVar = {**rule, **COMMON}
+    properties: ClassVar = {**rule, **COMMON_PROPERTIES}
 
 
 class MetricsAlarm(Alarm):
     """OS::Aodh::GnocchiAggregationByMetricsAlarm: an alarm on aggregated metrics."""
 
-    kind = "gnocchi_aggregation_by_metrics_threshold"
+    alarm_type = "gnocchi_aggregation_by_metrics_threshold"
     rule: ClassVar = {
         "metrics": Property("list", required=True, change=IN_PLACE),
         **METRIC_PROPERTIES,
     }
-    properties: ClassVar = {**rule, **COMMON}
+    properties: ClassVar = {**rule, **COMMON_PROPERTIES}
 
 
 class ResourcesAlarm(Alarm):
     """OS::Aodh::GnocchiAggregationByResourcesAlarm: an alarm across resources."""
 
-    kind = "gnocchi_aggregation_by_resources_threshold"
+    alarm_type = "gnocchi_aggregation_by_resources_threshold"
     rule: ClassVar = {
         "metric": REQUIRED,
         "query": REQUIRED,
         "resource_type": REQUIRED,
         **METRIC_PROPERTIES,
     }
-    properties: ClassVar = {**rule, **COMMON}
+    properties: ClassVar = {**rule, **COMMON_PROPERTIES}
 
 
-KINDS: dict[str, ResourceType] = {
+RESOURCE_TYPES: dict[str, ResourceType] = {
     "OS::Aodh::CompositeAlarm": Composite(),
     "OS::Aodh::EventAlarm": EventAlarm(),
     "OS::Aodh::GnocchiAggregationByMetricsAlarm": MetricsAlarm(),

@@ -27,7 +27,7 @@ def tags_of(values: Mapping[str, Any]) -> dict[str, str]:
     tags = {}
     for tag in raw_tags if isinstance(raw_tags, list) else ():
         if isinstance(tag, dict):
-            checked_map(tag, ("Key", "Value", "PropagateAtLaunch"), "Tags")
+            validate_map(tag, ("Key", "Value", "PropagateAtLaunch"), "Tags")
             tags[str(tag.get("Key"))] = tag.get("Value", "")
     return tags
 
@@ -39,7 +39,7 @@ def name_and_tags(values: Mapping[str, Any]) -> dict[str, Any]:
     return fields | ({"name": tags["Name"]} if tags.get("Name") else {})
 
 
-def checked_map(value: Any, allowed_keys: Iterable[str], location: str) -> Mapping[str, Any]:
+def validate_map(value: Any, allowed_keys: Iterable[str], location: str) -> Mapping[str, Any]:
     """Return a map after checking that it has only allowed keys. Raises TemplateFault."""
     if value is UNKNOWN:
         return {}
@@ -119,8 +119,12 @@ class Translated(ResourceType):
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         del changed
         native_context = self.native_context(context)
-        changes = self.native.change(self._native(context.row["properties"]), native_context.properties)
-        await self.native.update(native_context, {name: native_context.properties.get(name) for name in changes})
+        changes = self.native.update_behaviours(
+            self._native(context.row["properties"]), native_context.properties
+        )
+        await self.native.update(
+            native_context, {name: native_context.properties.get(name) for name in changes}
+        )
 
     async def release_for_replacement(self, context: ResourceContext) -> bool:
         return await self.native.release_for_replacement(self.native_context(context))
@@ -131,8 +135,8 @@ class Translated(ResourceType):
     async def is_deleted(self, context: ResourceContext) -> bool:
         return await self.native.is_deleted(self.native_context(context))
 
-    async def act(self, context: ResourceContext, action: str) -> None:
-        await self.native.act(self.native_context(context), action)
+    async def start_action(self, context: ResourceContext, action: str) -> None:
+        await self.native.start_action(self.native_context(context), action)
 
     async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         return await self.native.check_action_complete(self.native_context(context), action)

@@ -14,12 +14,17 @@ from stackd.resources import instance_updates, volume
 from stackd.resources.amazon import (
     TAGS,
     Translated,
-    checked_map,
     find_stack_resource,
     name_and_tags,
     tags_of,
+    validate_map,
 )
-from stackd.resources.amazon_network import SUBNET, default_network, external_network, network_of
+from stackd.resources.amazon_network import (
+    SUBNET,
+    default_network,
+    external_network,
+    get_subnet_network,
+)
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -31,7 +36,7 @@ from stackd.resources.base import (
 )
 from stackd.resources.key_pair import KeyPair
 from stackd.resources.network import BASE as NETWORKS
-from stackd.resources.network import group
+from stackd.resources.network import resolve_security_group
 from stackd.resources.nova_api import BASE
 from stackd.resources.server import Server, launch
 from stackd.resources.server_properties import NetworkSpec
@@ -50,7 +55,7 @@ MEMORY_MIB = {"nano": 512, "micro": 1024, "small": 2048, "medium": 4096, "large"
 XLARGE_MIB = 16384
 # AWS volume types that map to the default volume type.
 DEFAULT_VOLUME_TYPES = frozenset({"gp2", "gp3", "io1", "io2", "sc1", "st1", "standard"})
-INTERFACE = (
+INTERFACE_KEYS = (
     *("AssociatePublicIpAddress", "DeleteOnTermination", "Description", "DeviceIndex", "GroupSet"),
     *("NetworkInterfaceId", "PrivateIpAddress", "SubnetId"),
 )
@@ -76,7 +81,11 @@ def matching_flavor(flavors: Sequence[Mapping[str, Any]], instance_type: str) ->
     _, dot, size = instance_type.partition(".")
     multiplier = size.removesuffix("xlarge")
     memory_mib = MEMORY_MIB.get(size, 0) if dot else 0
-    if dot and size.endswith("xlarge") and (not multiplier or (multiplier.isascii() and multiplier.isdigit())):
+    if (
+        dot
+        and size.endswith("xlarge")
+        and (not multiplier or (multiplier.isascii() and multiplier.isdigit()))
+    ):
         memory_mib = XLARGE_MIB * int(multiplier[:4] or 1)
     large_enough = [flavor for flavor in flavors if memory_mib and flavor["ram"] >= memory_mib]
     if not large_enough:
@@ -122,7 +131,7 @@ class Instance(ResourceType):
         "PublicDnsName": "",
         "AvailabilityZone": "",
     }
-    reapplied: ClassVar[tuple[str, ...]] = ("NetworkInterfaces",)
+    reapplied_properties: ClassVar[tuple[str, ...]] = ("NetworkInterfaces",)
     _server = Server()
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
@@ -135,7 +144,7 @@ class Instance(ResourceType):
                 for interface in interfaces
             ]
         for name, allowed_keys in (
-            ("NetworkInterfaces", INTERFACE),
+            ("NetworkInterfaces", INTERFACE_KEYS),
             ("BlockDeviceMappings", ("DeviceName", "Ebs")),
             ("Volumes", ("Device", "VolumeId")),
             ("NovaSchedulerHints", ("Key", "Value")),
@@ -152,9 +161,11 @@ class Instance(ResourceType):
             raise TemplateFault(text, location)
         return validated
 
-    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+    def update_behaviours(
+        self, before: Mapping[str, Any], after: Mapping[str, Any]
+    ) -> dict[str, str]:
         """Return the update behaviours, including those that depend on the changed part."""
-        changes = super().change(before, after)
+        changes = super().update_behaviours(before, after)
         for name, needs_rejection in (
             ("BlockDeviceMappings", instance_updates.differ_only_in_termination),
             ("Volumes", instance_updates.moves_device),
@@ -179,7 +190,7 @@ class Instance(ResourceType):
         """Create the server with its ports and, if requested, a floating IP."""
         values = context.properties
         flavors = (await context.request("GET", f"{BASE}/flavors/detail"))["flavors"]
-        image = await volume.image(context, values["ImageId"])
+        image = await volume.resolve_image(context, values["ImageId"])
         server: dict[str, Any] = {
             "name": tags_of(values).get("Name") or context.generated_name(),
             "flavorRef": matching_flavor(flavors, values["InstanceType"]),
@@ -218,10 +229,12 @@ class Instance(ResourceType):
         address = {"subnet_id": subnet}
         if interface.get("PrivateIpAddress"):
             address["ip_address"] = interface["PrivateIpAddress"]
-        port: dict[str, Any] = {"network_id": await network_of(context, subnet)}
+        port: dict[str, Any] = {"network_id": await get_subnet_network(context, subnet)}
         port |= {"fixed_ips": [address], "name": context.generated_name()}
         if interface.get("GroupSet"):
-            port["security_groups"] = [await group(context, name) for name in interface["GroupSet"]]
+            port["security_groups"] = [
+                await resolve_security_group(context, name) for name in interface["GroupSet"]
+            ]
         port_id = (await context.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
         context.data["ports"].append(port_id)
         public = interface.get("AssociatePublicIpAddress")
@@ -232,7 +245,9 @@ class Instance(ResourceType):
                 ]
         if public in {True, "true"}:
             body = {"floating_network_id": await external_network(context), "port_id": port_id}
-            response = await context.request("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
+            response = await context.request(
+                "POST", f"{NETWORKS}/floatingips", {"floatingip": body}
+            )
             context.data["addresses"].append(response["floatingip"]["id"])
         return {"port": port_id}
 
@@ -273,7 +288,9 @@ class Instance(ResourceType):
             flavors = (await context.request("GET", f"{BASE}/flavors/detail"))["flavors"]
             flavor_id = matching_flavor(flavors, changed["InstanceType"])
             if flavor_id != (await self._server.show(context))["flavor"]["id"]:
-                await context.request("POST", f"{path}/action", {"resize": {"flavorRef": flavor_id}})
+                await context.request(
+                    "POST", f"{path}/action", {"resize": {"flavorRef": flavor_id}}
+                )
 
     async def _plan_interfaces(self, context: ResourceContext) -> None:
         """Store the requested ports in the resource data, reusing the attached ports that match."""
@@ -299,7 +316,9 @@ class Instance(ResourceType):
             ports.append(match["port_id"])
             context.data["ports"] = list(dict.fromkeys([*context.data["ports"], match["port_id"]]))
             await instance_updates.update_port(context, match["port_id"], interface)
-        await instance_updates.move_floating_ips(context, [nic["port_id"] for nic in reusable], ports)
+        await instance_updates.move_floating_ips(
+            context, [nic["port_id"] for nic in reusable], ports
+        )
         managed = {*owned, *supplied, *ports}
         unmanaged = [nic["port_id"] for nic in attached if nic["port_id"] not in managed]
         context.data["interfaces"] = ports + unmanaged
@@ -362,7 +381,12 @@ class Instance(ResourceType):
         ]
         first = {
             address_type: next(
-                (address["addr"] for address in addresses if address["OS-EXT-IPS:type"] == address_type), ""
+                (
+                    address["addr"]
+                    for address in addresses
+                    if address["OS-EXT-IPS:type"] == address_type
+                ),
+                "",
             )
             for address_type in ("fixed", "floating")
         }
@@ -379,7 +403,7 @@ class Instance(ResourceType):
 
 def _check_entry(name: str, entry: Any, allowed_keys: Sequence[str], location: str) -> None:
     """Raise TemplateFault if an item of the instance's list property `name` is malformed."""
-    fields = checked_map(entry, allowed_keys, location)
+    fields = validate_map(entry, allowed_keys, location)
     for key in fields.keys() - {"Ebs", "GroupSet", "Value"}:
         check_scalar(fields[key], f"{location}.{key}")
     check_integer(fields.get("DeviceIndex"), f"{location}.DeviceIndex")
@@ -452,7 +476,7 @@ def _disks(values: Mapping[str, Any], image: str) -> list[dict[str, Any]]:
     root |= {"boot_index": 0, "delete_on_termination": True}
     others = []
     for entry in values["BlockDeviceMappings"] or ():
-        disk = checked_map(entry.get("Ebs") or {}, allowed_keys, "BlockDeviceMappings")
+        disk = validate_map(entry.get("Ebs") or {}, allowed_keys, "BlockDeviceMappings")
         keep = str(disk.get("DeleteOnTermination", True)).lower() == "false"
         mapping: dict[str, Any] = {"destination_type": "volume", "delete_on_termination": not keep}
         if disk.get("VolumeSize"):
@@ -532,7 +556,7 @@ class VolumeAttachment(Translated):
         return native_properties | ({"mountpoint": values["Device"]} if values["Device"] else {})
 
 
-class Key(Translated):
+class Ec2KeyPair(Translated):
     """AWS::EC2::KeyPair: a key pair imported from a public key."""
 
     native = KeyPair()
@@ -552,9 +576,9 @@ class Key(Translated):
         return {"KeyPairId": context.id}
 
 
-KINDS: dict[str, ResourceType] = {
+RESOURCE_TYPES: dict[str, ResourceType] = {
     "AWS::EC2::Instance": Instance(),
     "AWS::EC2::Volume": Volume(),
     "AWS::EC2::VolumeAttachment": VolumeAttachment(),
-    "AWS::EC2::KeyPair": Key(),
+    "AWS::EC2::KeyPair": Ec2KeyPair(),
 }

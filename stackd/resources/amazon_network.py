@@ -37,7 +37,7 @@ from stackd.resources.base import (
 )
 from stackd.resources.network import BASE
 
-VPC, TABLE, GATEWAY = "AWS::EC2::VPC", "AWS::EC2::RouteTable", "AWS::EC2::InternetGateway"
+VPC, ROUTE_TABLE, GATEWAY = "AWS::EC2::VPC", "AWS::EC2::RouteTable", "AWS::EC2::InternetGateway"
 SUBNET = "AWS::EC2::Subnet"
 NETWORK_TYPES = (VPC, "OS::Neutron::Net", "OS::Neutron::ProviderNet")
 
@@ -65,7 +65,9 @@ class Vpc(ResourceType):
         fields = {"name": context.generated_name(), **name_and_tags(context.properties)}
         tags, created_ids = fields.pop("tags"), {}
         for resource_type in ("network", "router"):
-            response = await context.request("POST", f"{BASE}/{resource_type}s", {resource_type: fields})
+            response = await context.request(
+                "POST", f"{BASE}/{resource_type}s", {resource_type: fields}
+            )
             created_ids[resource_type] = str(response[resource_type]["id"])
             if tags:
                 await context.request(
@@ -99,7 +101,7 @@ class Vpc(ResourceType):
         }
 
 
-async def router_of(context: ResourceContext, vpc: str) -> str:
+async def get_vpc_router(context: ResourceContext, vpc: str) -> str:
     """Return the ID of a VPC's router. Raises NotFound."""
     return str((await find_stack_resource(context, vpc, VPC))["data"]["router"])
 
@@ -121,7 +123,7 @@ class Subnet(ResourceType):
         values = context.properties
         fields = {"name": context.generated_name(), **name_and_tags(values)}
         tags = fields.pop("tags")
-        router = await router_of(context, values["VpcId"])
+        router = await get_vpc_router(context, values["VpcId"])
         fields |= {"network_id": values["VpcId"], "cidr": values["CidrBlock"], "ip_version": 4}
         subnet = str(
             (await context.request("POST", f"{BASE}/subnets", {"subnet": fields}))["subnet"]["id"]
@@ -183,7 +185,7 @@ class VpcGatewayAttachment(ResourceType):
         """Set the external gateway of the VPC's router."""
         values = context.properties
         await find_stack_resource(context, values["InternetGatewayId"], GATEWAY)
-        router = await router_of(context, values["VpcId"])
+        router = await get_vpc_router(context, values["VpcId"])
         gateway = {"external_gateway_info": {"network_id": await external_network(context)}}
         await context.request("PUT", f"{BASE}/routers/{router}", {"router": gateway})
         context.data["router"] = router
@@ -224,7 +226,9 @@ async def default_network(context: ResourceContext) -> str | None:
             for candidate in (await context.request("GET", path))["networks"]
         }
     columns, stack_columns = stacks.RESOURCES.c, stacks.TABLE.c
-    project_stacks = sa.select(stack_columns.id).where(stack_columns.project_id == context.stack["project_id"])
+    project_stacks = sa.select(stack_columns.id).where(
+        stack_columns.project_id == context.stack["project_id"]
+    )
     statement = sa.select(columns.physical_id).where(
         columns.stack_id.in_(project_stacks), columns.resolved_type.in_(NETWORK_TYPES)
     )
@@ -252,7 +256,7 @@ class RouteTable(ResourceType):
 
     async def create(self, context: ResourceContext) -> str:
         """Record the VPC's router and return the row's ID."""
-        context.data["router"] = await router_of(context, context.properties["VpcId"])
+        context.data["router"] = await get_vpc_router(context, context.properties["VpcId"])
         return str(context.row["id"])
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
@@ -274,7 +278,7 @@ class SubnetRouteTableAssociation(ResourceType):
         """Check that the subnet and the route table belong to the same VPC."""
         values = context.properties
         subnet = await find_stack_resource(context, values["SubnetId"], SUBNET)
-        table = await find_stack_resource(context, values["RouteTableId"], TABLE)
+        table = await find_stack_resource(context, values["RouteTableId"], ROUTE_TABLE)
         if subnet["data"]["router"] != table["data"]["router"]:
             raise Refused("OtherVpc", "the route table and the subnet belong to different VPCs")
         return str(context.row["id"])
@@ -307,7 +311,9 @@ class Route(ResourceType):
     async def create(self, context: ResourceContext) -> str:
         """Add an extra route to the router. A route to the internet gateway needs none."""
         values = context.properties
-        router = (await find_stack_resource(context, values["RouteTableId"], TABLE))["data"]["router"]
+        router = (await find_stack_resource(context, values["RouteTableId"], ROUTE_TABLE))["data"][
+            "router"
+        ]
         if values["GatewayId"]:
             await find_stack_resource(context, values["GatewayId"], GATEWAY)
             if values["DestinationCidrBlock"] not in {"0.0.0.0/0", "::/0"}:
@@ -317,7 +323,7 @@ class Route(ResourceType):
                 )
                 raise Refused("NotSupported", text)
             return str(context.row["id"])
-        port = await port_of(context, values["InstanceId"], values["NetworkInterfaceId"])
+        port = await get_port(context, values["InstanceId"], values["NetworkInterfaceId"])
         next_hop = port["fixed_ips"][0]["ip_address"]
         route = {"destination": values["DestinationCidrBlock"], "nexthop": next_hop}
         body = {"router": {"routes": [route]}}
@@ -340,10 +346,12 @@ class Route(ResourceType):
             await context.request("PUT", path, body)
 
 
-async def port_of(context: ResourceContext, server: str | None, port: str | None) -> Row:
+async def get_port(context: ResourceContext, server: str | None, port: str | None) -> Row:
     """Return a port by ID, or else the server's first port. Raises NotFound."""
     if port:
-        port_body: Row = (await context.request("GET", f"{BASE}/ports/{quote(port, safe='')}"))["port"]
+        port_body: Row = (await context.request("GET", f"{BASE}/ports/{quote(port, safe='')}"))[
+            "port"
+        ]
         return port_body
     server_ports = (
         await context.request("GET", f"{BASE}/ports?device_id={quote(str(server), safe='')}")
@@ -353,7 +361,7 @@ async def port_of(context: ResourceContext, server: str | None, port: str | None
     return dict(server_ports[0])
 
 
-async def network_of(context: ResourceContext, subnet: str) -> str:
+async def get_subnet_network(context: ResourceContext, subnet: str) -> str:
     """Return the ID of a subnet's network. Raises NotFound."""
     response = await context.request("GET", f"{BASE}/subnets/{quote(subnet, safe='')}")
     return str(response["subnet"]["network_id"])
@@ -391,7 +399,7 @@ class NetworkInterface(Translated):
     async def create(self, context: ResourceContext) -> str:
         """Create the port in the subnet's network."""
         native_context = self.native_context(context)
-        network = await network_of(context, context.properties["SubnetId"])
+        network = await get_subnet_network(context, context.properties["SubnetId"])
         native_context.properties = {**native_context.properties, "network": network}
         return await self.native.create(native_context)
 
@@ -416,7 +424,7 @@ class Eip(ResourceType):
         """Allocate a floating IP, associating it with an instance if one is given."""
         body = {"floating_network_id": await external_network(context)}
         if server := context.properties["InstanceId"]:
-            body["port_id"] = (await port_of(context, server, None))["id"]
+            body["port_id"] = (await get_port(context, server, None))["id"]
         request_body = {"floatingip": body}
         return str(
             (await context.request("POST", f"{BASE}/floatingips", request_body))["floatingip"]["id"]
@@ -426,7 +434,7 @@ class Eip(ResourceType):
         """Update the floating IP's association and tags."""
         if "InstanceId" in changed:
             server = changed["InstanceId"]
-            port = (await port_of(context, server, None))["id"] if server else None
+            port = (await get_port(context, server, None))["id"] if server else None
             body = {"floatingip": {"port_id": port}}
             await context.request("PUT", f"{BASE}/floatingips/{context.id}", body)
         if "Tags" in changed:
@@ -440,7 +448,10 @@ class Eip(ResourceType):
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the floating IP's ID and address."""
         response = await context.request("GET", f"{BASE}/floatingips/{context.id}")
-        return {"AllocationId": context.id, "PublicIp": response["floatingip"]["floating_ip_address"]}
+        return {
+            "AllocationId": context.id,
+            "PublicIp": response["floatingip"]["floating_ip_address"],
+        }
 
     def reference(self, row: Row) -> Any:
         """Return the IP address."""
@@ -462,7 +473,7 @@ class EipAssociation(ResourceType):
         """Associate the floating IP with the instance or interface."""
         values = context.properties
         address = values["AllocationId"] or await self._floating_ip_id(context)
-        port = await port_of(context, values["InstanceId"], values["NetworkInterfaceId"])
+        port = await get_port(context, values["InstanceId"], values["NetworkInterfaceId"])
         body = {"floatingip": {"port_id": port["id"]}}
         await context.request("PUT", f"{BASE}/floatingips/{quote(address, safe='')}", body)
         context.data |= {"address": address, "port": port["id"]}
@@ -490,11 +501,11 @@ class EipAssociation(ResourceType):
             await context.request("PUT", path, {"floatingip": {"port_id": None}})
 
 
-KINDS: dict[str, ResourceType] = {
+RESOURCE_TYPES: dict[str, ResourceType] = {
     VPC: Vpc(),
     SUBNET: Subnet(),
     GATEWAY: InternetGateway(),
-    TABLE: RouteTable(),
+    ROUTE_TABLE: RouteTable(),
     "AWS::EC2::VPCGatewayAttachment": VpcGatewayAttachment(),
     "AWS::EC2::SubnetRouteTableAssociation": SubnetRouteTableAssociation(),
     "AWS::EC2::Route": Route(),

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from stackd.db import stacks
-from stackd.resources.amazon import TAGS, checked_map, find_stack_resource
+from stackd.resources.amazon import TAGS, find_stack_resource, validate_map
 from stackd.resources.amazon_compute import Instance
 from stackd.resources.base import (
     IN_PLACE,
@@ -34,7 +34,10 @@ from stackd.template.value_checks import (
     check_required,
 )
 
-LAUNCH, MEMBER = "AWS::AutoScaling::LaunchConfiguration", "AWS::AutoScaling::Instance"
+LAUNCH_CONFIGURATION, MEMBER_TYPE = (
+    "AWS::AutoScaling::LaunchConfiguration",
+    "AWS::AutoScaling::Instance",
+)
 INSTANCE, SCALED_RESOURCE = "AWS::EC2::Instance", "OS::Heat::ScaledResource"
 LAUNCH_ONLY = frozenset({"LaunchConfigurationName", "SubnetIds"})
 ADJUSTMENTS = {
@@ -74,31 +77,35 @@ class Member(Instance):
             "boolean", change=IN_PLACE, description="Whether the group has a rolling update policy."
         ),
     }
-    reapplied = ()
+    reapplied_properties = ()
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate only the properties that the group supplies."""
         return ResourceType.validate_properties(self, values, location)
 
-    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+    def update_behaviours(
+        self, before: Mapping[str, Any], after: Mapping[str, Any]
+    ) -> dict[str, str]:
         """Return the update behaviour of each changed property.
 
         As in CloudFormation and Heat, a new launch configuration or subnet list replaces running
         instances only if the group has a rolling update policy.
         """
-        changes = ResourceType.change(self, before, after)
+        changes = ResourceType.update_behaviours(self, before, after)
         if after.get("RollingUpdate"):
             changes |= dict.fromkeys(changes.keys() & LAUNCH_ONLY, REPLACE)
         return changes
 
-    def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
+    def ignored_properties(self, after: Mapping[str, Any]) -> Collection[str]:
         """Return the launch properties, unless the group has a rolling update policy."""
         return () if after.get("RollingUpdate") else LAUNCH_ONLY
 
     async def create(self, context: ResourceContext) -> str:
         """Create the instance from its launch configuration."""
         values = context.properties
-        configuration = await find_stack_resource(context, values["LaunchConfigurationName"], LAUNCH)
+        configuration = await find_stack_resource(
+            context, values["LaunchConfigurationName"], LAUNCH_CONFIGURATION
+        )
         context.row = {**context.row, "metadata": configuration["metadata"]}
         launch = configuration["properties"]
         instance_properties: dict[str, Any] = {name: launch[name] for name in LAUNCH_PROPERTIES}
@@ -108,7 +115,9 @@ class Member(Instance):
             {name: tag[name] for name in ("Key", "Value")} for tag in values["Tags"]
         ]
         if subnets := values["SubnetIds"]:
-            interface = {"SubnetId": subnets[as_integer(context.row["name"], "name") % len(subnets)]}
+            interface = {
+                "SubnetId": subnets[as_integer(context.row["name"], "name") % len(subnets)]
+            }
             for name, interface_key in (
                 ("AssociatePublicIpAddress", "AssociatePublicIpAddress"),
                 ("SecurityGroups", "GroupSet"),
@@ -127,21 +136,21 @@ class Member(Instance):
         return True
 
 
-class Instances(AutoScalingGroup):
+class BaseInstanceGroup(AutoScalingGroup):
     """Base class for scaling groups of EC2 instances."""
 
     attributes: ClassVar = {"InstanceList": "the comma-separated IP addresses of the instances"}
 
-    async def fetch(self, context: ResourceContext) -> dict[str, Any]:
+    async def prepare_update(self, context: ResourceContext) -> dict[str, Any]:
         """Return the resource data entry that defines new members. Raises NotFound."""
         definition = context.properties["resource"]
         properties = definition["properties"]
         member_type = _mapped_member_type(context)
         if member_type is None:
-            rolling = {"RollingUpdate": True} if ROLLING in self.policy(context) else {}
+            rolling = {"RollingUpdate": True} if ROLLING in self.update_policy(context) else {}
             return {MEMBER_DEFINITION: {**definition, "properties": properties | rolling}}
         configuration = await find_stack_resource(
-            context, properties["LaunchConfigurationName"], LAUNCH
+            context, properties["LaunchConfigurationName"], LAUNCH_CONFIGURATION
         )
         launch = {**configuration["properties"], "Tags": properties["Tags"]}
         if subnets := properties.get("SubnetIds"):
@@ -153,24 +162,24 @@ class Instances(AutoScalingGroup):
         }
         return {MEMBER_DEFINITION: member}
 
-    async def prepare(self, context: ResourceContext) -> None:
+    async def prepare_create(self, context: ResourceContext) -> None:
         """Resolve the member definition, then validate the nested stack."""
-        context.data |= await self.fetch(context)
-        await super().prepare(context)
+        context.data |= await self.prepare_update(context)
+        await super().prepare_create(context)
 
-    async def plan(self, context: ResourceContext) -> None:
+    async def plan_nested_update(self, context: ResourceContext) -> None:
         """Resolve the member definition, and pin the members that the update must not change."""
-        context.data |= await self.fetch(context)
+        context.data |= await self.prepare_update(context)
         context.data[PINNED] = {}
         definition = context.data[MEMBER_DEFINITION]
-        if definition["type"] != MEMBER and ROLLING not in self.policy(context):
+        if definition["type"] != MEMBER_TYPE and ROLLING not in self.update_policy(context):
             members = (await self.nested_stack(context))["definition"]["template"]["resources"]
             context.data[PINNED] = {
                 name: _with_tags_of(definition, member)
                 for name, member in members.items()
                 if member["type"] == definition["type"]
             }
-        await super().plan(context)
+        await super().plan_nested_update(context)
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the group's attributes, including its instances' addresses."""
@@ -183,7 +192,9 @@ def _mapped_member_type(context: ResourceContext) -> str | None:
     """Return the member type if the resource registry overrides it, otherwise None."""
     environment = stacks.load_definition(context.stack["definition"]).environment
     nested = Environment(
-        resource_registry=environment.for_nested_stack(context.row["name"], context.row["resolved_type"])
+        resource_registry=environment.for_nested_stack(
+            context.row["name"], context.row["resolved_type"]
+        )
     )
     for name in (SCALED_RESOURCE, INSTANCE):
         if nested.type_of("0", name) not in {name, INSTANCE}:
@@ -198,7 +209,7 @@ def _with_tags_of(definition: Mapping[str, Any], member: Mapping[str, Any]) -> d
     return {"type": member["type"], "properties": properties, "metadata": member["metadata"]}
 
 
-class Group(Instances):
+class Group(BaseInstanceGroup):
     """AWS::AutoScaling::AutoScalingGroup: a scaling group of instances."""
 
     template_properties: ClassVar = {
@@ -214,7 +225,7 @@ class Group(Instances):
             "HealthCheckGracePeriod", "HealthCheckType", "InstanceId", "LoadBalancerNames"
         ),
     }
-    attributes: ClassVar = {**AutoScalingGroup.attributes, **Instances.attributes}
+    attributes: ClassVar = {**AutoScalingGroup.attributes, **BaseInstanceGroup.attributes}
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert them to a native scaling group's.
@@ -225,7 +236,7 @@ class Group(Instances):
         tags = validated["Tags"]
         if not has_unknown(tags):
             validated_tags = [
-                checked_map(tag, ("Key", "Value", "PropagateAtLaunch"), f"{location}.Tags")
+                validate_map(tag, ("Key", "Value", "PropagateAtLaunch"), f"{location}.Tags")
                 for tag in tags
             ]
             tags = [
@@ -243,12 +254,12 @@ class Group(Instances):
             "max_size": validated["MaxSize"],
             "desired_capacity": validated["DesiredCapacity"],
             "cooldown": validated["Cooldown"],
-            "resource": {"type": MEMBER, "properties": member},
+            "resource": {"type": MEMBER_TYPE, "properties": member},
         }
         return super().validate_properties(native, location)
 
 
-class InstanceGroup(Instances):
+class InstanceGroup(BaseInstanceGroup):
     """OS::Heat::InstanceGroup: a group with a fixed number of instances."""
 
     template_properties: ClassVar = {
@@ -264,7 +275,10 @@ class InstanceGroup(Instances):
         validated = self.validate_against(self.template_properties, values, location)
         member = {"LaunchConfigurationName": validated["LaunchConfigurationName"]}
         native = dict.fromkeys(("min_size", "max_size", "desired_capacity"), validated["Size"])
-        native["resource"] = {"type": MEMBER, "properties": {**member, "Tags": validated["Tags"]}}
+        native["resource"] = {
+            "type": MEMBER_TYPE,
+            "properties": {**member, "Tags": validated["Tags"]},
+        }
         return super().validate_properties(native, location)
 
 
@@ -303,10 +317,10 @@ class Policy(ScalingPolicy):
         return {"AlarmUrl": self.url(context)}
 
 
-KINDS: dict[str, ResourceType] = {
+RESOURCE_TYPES: dict[str, ResourceType] = {
     AMAZON_GROUP: Group(),
-    LAUNCH: LaunchConfiguration(),
-    MEMBER: Member(),
+    LAUNCH_CONFIGURATION: LaunchConfiguration(),
+    MEMBER_TYPE: Member(),
     "OS::Heat::InstanceGroup": InstanceGroup(),
     "AWS::AutoScaling::ScalingPolicy": Policy(),
 }

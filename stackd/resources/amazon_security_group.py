@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from stackd.fault import TemplateFault
 from stackd.resources import network
-from stackd.resources.amazon import TAGS, Translated, checked_map, name_and_tags
+from stackd.resources.amazon import TAGS, Translated, name_and_tags, validate_map
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -18,14 +18,14 @@ from stackd.resources.base import (
     replacing,
 )
 
-RULE = ("IpProtocol", "FromPort", "ToPort", "CidrIp", "CidrIpv6", "Description")
+RULE_KEYS = ("IpProtocol", "FromPort", "ToPort", "CidrIp", "CidrIpv6", "Description")
 REMOTE_GROUP_KEYS = {
     "ingress": ("SourceSecurityGroupId", "SourceSecurityGroupName"),
     "egress": ("DestinationSecurityGroupId",),
 }
 
 
-def rule_of(aws_rule: Mapping[str, Any], direction: str) -> dict[str, Any]:
+def to_native_rule(aws_rule: Mapping[str, Any], direction: str) -> dict[str, Any]:
     """Convert an EC2 security group rule to native properties."""
     rule: dict[str, Any] = {"direction": direction}
     protocol = str(aws_rule.get("IpProtocol", "-1"))
@@ -69,10 +69,10 @@ class SecurityGroup(Translated):
             ("egress", "SecurityGroupEgress"),
         ):
             for aws_rule in values[name] or ():
-                rule = rule_of(
-                    checked_map(
+                rule = to_native_rule(
+                    validate_map(
                         aws_rule,
-                        (*RULE, *REMOTE_GROUP_KEYS["ingress"], *REMOTE_GROUP_KEYS[direction]),
+                        (*RULE_KEYS, *REMOTE_GROUP_KEYS["ingress"], *REMOTE_GROUP_KEYS[direction]),
                         name,
                     ),
                     direction,
@@ -99,7 +99,7 @@ class SecurityGroupIngress(Translated):
     properties: ClassVar = {
         "GroupId": Property(change=REPLACE, refers="security_group"),
         "GroupName": Property(change=REPLACE, refers="security_group", alias_of="GroupId"),
-        **replacing(optional_strings(*RULE, *REMOTE_GROUP_KEYS["ingress"])),
+        **replacing(optional_strings(*RULE_KEYS, *REMOTE_GROUP_KEYS["ingress"])),
         "Description": Property(change=UNSUPPORTED),
     }
 
@@ -107,7 +107,7 @@ class SecurityGroupIngress(Translated):
         group = values.get("GroupId") or values.get("GroupName")
         if not group:
             raise TemplateFault("GroupId is required")
-        return {"protocol": "", **rule_of(values, self.direction), "security_group": group}
+        return {"protocol": "", **to_native_rule(values, self.direction), "security_group": group}
 
 
 class SecurityGroupEgress(SecurityGroupIngress):
@@ -116,6 +116,6 @@ class SecurityGroupEgress(SecurityGroupIngress):
     direction: ClassVar = "egress"
     properties: ClassVar = {
         "GroupId": Property(required=True, change=REPLACE),
-        **replacing(optional_strings(*RULE, *REMOTE_GROUP_KEYS["egress"])),
+        **replacing(optional_strings(*RULE_KEYS, *REMOTE_GROUP_KEYS["egress"])),
         "Description": Property(change=UNSUPPORTED),
     }

@@ -14,12 +14,12 @@ from stackd import sources
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType
-from stackd.resources.nested import Nested
-from stackd.template.definition import FAILURES, StackDefinition
+from stackd.resources.nested import NestedStack
+from stackd.template.definition import OUTPUT_ERRORS, StackDefinition
 from stackd.template.hot import load_document
 
 
-class AmazonStack(Nested):
+class AmazonStack(NestedStack):
     """AWS::CloudFormation::Stack: a nested stack with `Outputs.NAME` attributes."""
 
     properties: ClassVar = {
@@ -28,17 +28,17 @@ class AmazonStack(Nested):
         "TimeoutInMinutes": Property("integer", change=IN_PLACE),
     }
 
-    async def fetch(self, context: ResourceContext) -> dict[str, Any]:
+    async def prepare_update(self, context: ResourceContext) -> dict[str, Any]:
         """Return the template text, from the stack's files or from its URL."""
         url = str(context.properties["TemplateURL"])
         text = stacks.load_definition(context.stack["definition"]).files.get(url)
         if text is None:
-            text = await sources.text_at(context.service, context.stack, url)
+            text = await sources.fetch_text(context.service, context.stack, url)
         return {"template": text}
 
-    async def prepare(self, context: ResourceContext) -> None:
+    async def prepare_create(self, context: ResourceContext) -> None:
         """Fetch the template into the resource data."""
-        context.data |= await self.fetch(context)
+        context.data |= await self.prepare_update(context)
 
     def timeout_min(self, context: ResourceContext) -> int | None:
         """Return `TimeoutInMinutes`, or the inherited timeout if it is unset."""
@@ -50,7 +50,10 @@ class AmazonStack(Nested):
             raise TemplateFault("its template is not available until the resource is created")
         template = load_document(context.data.pop("template"))
         definition = self._build_definition(context, template, context.properties["Parameters"])
-        if context.properties["TemplateURL"] in stacks.load_definition(context.stack["definition"]).files:
+        if (
+            context.properties["TemplateURL"]
+            in stacks.load_definition(context.stack["definition"]).files
+        ):
             return definition
         # Any project member could have written that object.
         return msgspec.structs.replace(definition, admins=())
@@ -60,9 +63,10 @@ class AmazonStack(Nested):
         nested_attributes = await super().get_attributes(context)
         outputs = {f"Outputs.{name}": value for name, value in nested_attributes["outputs"].items()}
         failures = {
-            f"Outputs.{name}": error for name, error in nested_attributes.get(FAILURES, {}).items()
+            f"Outputs.{name}": error
+            for name, error in nested_attributes.get(OUTPUT_ERRORS, {}).items()
         }
-        return outputs | ({FAILURES: failures} if failures else {})
+        return outputs | ({OUTPUT_ERRORS: failures} if failures else {})
 
 
-KINDS: dict[str, ResourceType] = {"AWS::CloudFormation::Stack": AmazonStack()}
+RESOURCE_TYPES: dict[str, ResourceType] = {"AWS::CloudFormation::Stack": AmazonStack()}

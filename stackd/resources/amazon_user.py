@@ -40,7 +40,7 @@ class IamResource(ResourceType):
         await self.live_properties(context)
         return context.id
 
-    async def act(self, context: ResourceContext, action: str) -> None:
+    async def start_action(self, context: ResourceContext, action: str) -> None:
         """Verify on a check action that the resource exists."""
         if action == CHECK:
             await self.live_properties(context)
@@ -58,7 +58,9 @@ class User(IamResource):
 
     async def create(self, context: ResourceContext) -> str:
         """Create a user without any permissions."""
-        generated_name = context.generated_name().encode("ascii", "ignore").decode().replace(" ", "")
+        generated_name = (
+            context.generated_name().encode("ascii", "ignore").decode().replace(" ", "")
+        )
         name = context.properties["UserName"] or generated_name[-NAME_CHARS_MAX:]
         await _call_iam(context, "CreateUser", UserName=name, Path=context.properties["Path"])
         return str(name)
@@ -69,7 +71,9 @@ class User(IamResource):
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the user's path."""
         del changed
-        await _call_iam(context, "UpdateUser", UserName=context.id, NewPath=context.properties["Path"])
+        await _call_iam(
+            context, "UpdateUser", UserName=context.id, NewPath=context.properties["Path"]
+        )
 
     async def remove(self, context: ResourceContext) -> None:
         """Delete the user. This fails if keys or policies were added outside the stack."""
@@ -94,15 +98,17 @@ class AccessKey(IamResource):
         user = context.properties["UserName"]
         access_key = (await _call_iam(context, "CreateAccessKey", UserName=user))["AccessKey"]
         context.data["key"] = access_key["SecretAccessKey"]
-        await self._set(context, access_key["AccessKeyId"])
+        await self._set_status(context, access_key["AccessKeyId"])
         return str(access_key["AccessKeyId"])
 
-    async def _set(self, context: ResourceContext, key: str) -> None:
+    async def _set_status(self, context: ResourceContext, key: str) -> None:
         parameters = {name: context.properties[name] for name in ("UserName", "Status")}
         await _call_iam(context, "UpdateAccessKey", AccessKeyId=key, **parameters)
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
-        response = await _call_iam(context, "ListAccessKeys", UserName=context.properties["UserName"])
+        response = await _call_iam(
+            context, "ListAccessKeys", UserName=context.properties["UserName"]
+        )
         for key_metadata in response["AccessKeyMetadata"]:
             if key_metadata["AccessKeyId"] == context.id:
                 return {"Status": key_metadata["Status"]}
@@ -111,16 +117,22 @@ class AccessKey(IamResource):
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Activate or deactivate the key."""
         del changed
-        await self._set(context, context.id)
+        await self._set_status(context, context.id)
 
     async def remove(self, context: ResourceContext) -> None:
         await _call_iam(
-            context, "DeleteAccessKey", UserName=context.properties["UserName"], AccessKeyId=context.id
+            context,
+            "DeleteAccessKey",
+            UserName=context.properties["UserName"],
+            AccessKeyId=context.id,
         )
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
-        return {"SecretAccessKey": context.data.get("key"), "UserName": context.properties["UserName"]}
+        return {
+            "SecretAccessKey": context.data.get("key"),
+            "UserName": context.properties["UserName"],
+        }
 
 
 ACCESS_KEY = "AWS::IAM::AccessKey"
-KINDS: dict[str, ResourceType] = {ACCESS_KEY: AccessKey(), "AWS::IAM::User": User()}
+RESOURCE_TYPES: dict[str, ResourceType] = {ACCESS_KEY: AccessKey(), "AWS::IAM::User": User()}

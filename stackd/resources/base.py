@@ -92,7 +92,7 @@ def not_implemented(*names: str) -> dict[str, Property]:
     return dict.fromkeys(names, NOT_IMPLEMENTED)
 
 
-ID = re.compile(r"default|[0-9a-f]{32}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+ID_PATTERN = re.compile(r"default|[0-9a-f]{32}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 def physical_resource_name(stack_name: str, row: Row) -> str:
@@ -113,7 +113,7 @@ class ResourceContext:
         self.properties = properties
         # Type-specific state, stored in the resource's row.
         self.data: dict[str, Any] = dict(row["data"])
-        self._requests = 0
+        self._request_count = 0
         self._resolved_ids: dict[tuple[str, str, bool], str] = {}
 
     @property
@@ -142,22 +142,22 @@ class ResourceContext:
         It raises NeedsAdmin if those rights are missing. It raises NotFound, Conflict, Refused or
         Unavailable with the other service's error message.
         """
-        self._requests += 1
-        if self._requests > REQUESTS_MAX:
+        self._request_count += 1
+        if self._request_count > REQUESTS_MAX:
             text = f"the resource needs more than {REQUESTS_MAX} requests to other services"
             raise Refused("RequestLimitExceeded", text)
         if as_admin:
             await self.require_admin_rights()
         owner = self.stack["project_id"], self.stack["user_id"]
         context = self.service.context(*owner, is_admin=as_admin)
-        status, response = await self.service.apps.ask(
+        status, response = await self.service.apps.request(
             context, method, target, body, version=version
         )
         if status < 300:
             return response
         if status == 403 and not as_admin and await self._has_admin_rights():
             return await self.request(method, target, body, version=version, as_admin=True)
-        message = f"{message_in(response)} (HTTP {status})"
+        message = f"{error_message_of(response)} (HTTP {status})"
         if status == 404:
             raise NotFound("NotFound", message)
         if status == 409:
@@ -201,7 +201,7 @@ class ResourceContext:
         return self._resolved_ids[cache_key]
 
     async def _find(self, path: str, key: str, name: Any, *, as_admin: bool) -> str:
-        if ID.fullmatch(str(name)):
+        if ID_PATTERN.fullmatch(str(name)):
             with contextlib.suppress(NotFound):
                 await self.request("GET", f"{path.partition('?')[0]}/{name}", as_admin=as_admin)
                 return str(name)
@@ -218,7 +218,7 @@ class ResourceContext:
         return str(matching_ids[0])
 
 
-def message_in(body: Any) -> str:
+def error_message_of(body: Any) -> str:
     """Extract the message from any service's error response body."""
     while isinstance(body, dict) and body:
         if isinstance(body.get("message"), str):
@@ -245,7 +245,7 @@ class ResourceType:
     is_association: ClassVar[bool] = False  # It only connects other resources and holds no data.
     # Properties to apply again if the resource returns to service after `release_for_replacement`
     # detached something from it. If empty, such a resource cannot return and is created again.
-    reapplied: ClassVar[tuple[str, ...]] = ()
+    reapplied_properties: ClassVar[tuple[str, ...]] = ()
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate and coerce the properties and add defaults. Raises TemplateFault."""
@@ -265,7 +265,9 @@ class ResourceType:
         coerced = _coerce_map(schemas, values, location)
         return defaults | {name: value for name, value in coerced.items() if value is not None}
 
-    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+    def update_behaviours(
+        self, before: Mapping[str, Any], after: Mapping[str, Any]
+    ) -> dict[str, str]:
         """Return the update behaviour of each changed property.
 
         This is a pure function, so that a preview and an update agree.
@@ -284,7 +286,7 @@ class ResourceType:
         del current
         return dict(restored)
 
-    def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
+    def ignored_properties(self, after: Mapping[str, Any]) -> Collection[str]:
         """Return the properties whose changes an update to `after` stores but ignores."""
         del after
         return ()
@@ -309,10 +311,10 @@ class ResourceType:
         del properties
         return False
 
-    async def prepare(self, context: ResourceContext) -> None:
+    async def prepare_create(self, context: ResourceContext) -> None:
         """Do slow work before `create`, outside any transaction, filling the resource data."""
 
-    async def fetch(self, context: ResourceContext) -> dict[str, Any]:
+    async def prepare_update(self, context: ResourceContext) -> dict[str, Any]:
         """Do slow work before an update or adoption, and return new resource data entries."""
         del context
         return {}
@@ -354,7 +356,7 @@ class ResourceType:
         del context
         return True
 
-    async def release(self, context: ResourceContext) -> None:
+    async def prepare_retain(self, context: ResourceContext) -> None:
         """Prepare a retained resource for removal from its stack. Raises NotFound if it is gone."""
 
     async def remove(self, context: ResourceContext) -> None:
@@ -370,7 +372,7 @@ class ResourceType:
         del context
         return True
 
-    async def act(self, context: ResourceContext, action: str) -> None:
+    async def start_action(self, context: ResourceContext, action: str) -> None:
         """Start checking, suspending or resuming the resource.
 
         Raises:
@@ -391,7 +393,7 @@ class ResourceType:
         del data, payload
         raise Refused("NoSignal", "The resource does not support signals.")
 
-    async def read(self, db: Connection, context: ResourceContext) -> dict[str, Any]:
+    async def guest_document(self, db: Connection, context: ResourceContext) -> dict[str, Any]:
         """Return the document that a guest reads from the resource's URL.
 
         Raises:
@@ -418,7 +420,12 @@ def _is_same(schema: Property | None, stored: Any, requested: Any) -> bool:
 
     An earlier schema may have stored the value's parts without coercion.
     """
-    if schema is not None and schema.change != IN_PLACE and is_empty(stored) and is_empty(requested):
+    if (
+        schema is not None
+        and schema.change != IN_PLACE
+        and is_empty(stored)
+        and is_empty(requested)
+    ):
         return True
     if stored != requested and stored is not None and schema is not None and schema.parts:
         # A value that no longer validates counts as different.
@@ -431,7 +438,7 @@ def coerce_property(schema: Property, value: Any, location: str) -> Any:
     """Convert and validate a value against a property schema. Raises TemplateFault."""
     if value is UNKNOWN or (schema.kind == "text" and has_unknown(value)):
         return UNKNOWN
-    coerced = _converted(schema.kind, value)
+    coerced = _convert_type(schema.kind, value)
     if coerced is None:
         raise TemplateFault(
             f"Value '{value!s:.80}' is not {TYPE_DESCRIPTIONS[schema.kind]}", location
@@ -440,7 +447,10 @@ def coerce_property(schema: Property, value: Any, location: str) -> Any:
         item = Property(
             "map" if schema.parts else "text", allowed=schema.allowed, parts=schema.parts
         )
-        return [coerce_property(item, part, f"{location}[{index}]") for index, part in enumerate(coerced)]
+        return [
+            coerce_property(item, part, f"{location}[{index}]")
+            for index, part in enumerate(coerced)
+        ]
     if coerced in schema.unsupported_values:
         raise TemplateFault(f"{coerced} is not supported", location, kind="NotSupported")
     if schema.allowed and coerced not in schema.allowed:
@@ -488,7 +498,7 @@ TYPE_DESCRIPTIONS = {
 }
 
 
-def _converted(kind: str, value: Any) -> Any:
+def _convert_type(kind: str, value: Any) -> Any:
     match kind:
         case "text":
             if isinstance(value, (dict, list)):

@@ -16,7 +16,7 @@ from core.errors import NotFound, Refused
 from stackd.containers import account_of, path_of
 from stackd.db.stacks import ADOPT, CHECK
 from stackd.fault import TemplateFault
-from stackd.resources.amazon import Translated, checked_map
+from stackd.resources.amazon import Translated, validate_map
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -29,13 +29,13 @@ from stackd.template.hot import section
 from stackd.template.resolver import UNKNOWN
 
 META = "X-Container-Meta-"
-MARK = f"{META}Stack-Resource"
+OWNER_HEADER = f"{META}Stack-Resource"
 ACLS = ("X-Container-Read", "X-Container-Write")
-TOKEN = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,99}")  # Valid metadata key.
-LINE = re.compile(r"[^\x00-\x1f\x7f]*")
+METADATA_KEY = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,99}")  # Valid metadata key.
+SINGLE_LINE = re.compile(r"[^\x00-\x1f\x7f]*")
 # Excludes secrets, because read-only users can see attributes.
 VISIBLE_HEADERS = re.compile(r"x-container-(?!meta-temp-url-key|sync-key).*")
-BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
+BUCKET_NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 OBJECTS_MAX = 1000  # Objects deleted per reconcile pass.
 
 
@@ -69,7 +69,7 @@ class Container(ResourceType):
             )
         meta = validated["X-Container-Meta"]
         for key, value in section(meta, location).items() if isinstance(meta, dict) else ():
-            if not TOKEN.fullmatch(key) or f"{META}{key}".lower() == MARK.lower():
+            if not METADATA_KEY.fullmatch(key) or f"{META}{key}".lower() == OWNER_HEADER.lower():
                 raise TemplateFault(f"{key[:80]!r} is not a valid metadata key", location)
             _check_line(value, f"{location}.X-Container-Meta.{key}")
         for header in ACLS:
@@ -88,7 +88,9 @@ class Container(ResourceType):
         """
         del changed
         before = context.row["properties"].get("X-Container-Meta") or {}
-        context.data["dropped"] = sorted(before.keys() - context.properties["X-Container-Meta"].keys())
+        context.data["dropped"] = sorted(
+            before.keys() - context.properties["X-Container-Meta"].keys()
+        )
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
         """Create or update the container.
@@ -99,10 +101,11 @@ class Container(ResourceType):
         head, values = await _request(context, "HEAD"), context.properties
         headers = {f"X-Remove-Container-Meta-{key}": "x" for key in context.data.get("dropped", ())}
         headers |= {
-            f"{META}{name}": _line(value) for name, value in values["X-Container-Meta"].items()
+            f"{META}{name}": _header_value(value)
+            for name, value in values["X-Container-Meta"].items()
         }
-        headers |= {name: _line(values[name] or "") for name in ACLS}
-        headers[MARK] = context.data["mark"]
+        headers |= {name: _header_value(values[name] or "") for name in ACLS}
+        headers[OWNER_HEADER] = context.data["mark"]
         if head.status != 404 and _was_created_by_resource(context, head):
             return (await _request(context, "POST", headers=headers)).status < 300
         if head.status == 404 and context.row["action"] == ADOPT:
@@ -143,7 +146,9 @@ class Container(ResourceType):
         lines = [f"/{path_of(context.id)}/{quote(entry['name'], safe='')}" for entry in listing]
         headers = {"Content-Type": "text/plain", "Accept": "application/json"}
         store = context.service.containers
-        await store.request(context.stack, "POST", "?bulk-delete", "\n".join(lines).encode(), headers)
+        await store.request(
+            context.stack, "POST", "?bulk-delete", "\n".join(lines).encode(), headers
+        )
         return False
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
@@ -171,9 +176,7 @@ async def _request(context: ResourceContext, method: str, query: str = "", **opt
 
 def _generated_name(context: ResourceContext) -> str:
     """Generate a name that is also valid in S3: up to 63 of a-z, 0-9 and hyphens."""
-    name = (
-        f"{context.stack['name'][:24]}-{context.row['name'][:24]}-{context.row['id'].replace('-', '')[:12]}"
-    )
+    name = f"{context.stack['name'][:24]}-{context.row['name'][:24]}-{context.row['id'].replace('-', '')[:12]}"
     return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")
 
 
@@ -185,16 +188,16 @@ def _was_created_by_resource(context: ResourceContext, head: Reply) -> bool:
     """
     mark = context.data.get("mark")
     return context.id == _generated_name(context) or (
-        mark is not None and head.headers.get(MARK.lower()) == mark
+        mark is not None and head.headers.get(OWNER_HEADER.lower()) == mark
     )
 
 
 def _check_line(value: Any, location: str) -> None:
-    if value is not UNKNOWN and not LINE.fullmatch(str(value)):
+    if value is not UNKNOWN and not SINGLE_LINE.fullmatch(str(value)):
         raise TemplateFault("the value must be a single line of text", location)
 
 
-def _line(value: Any) -> str:
+def _header_value(value: Any) -> str:
     """Encode a value as UTF-8 for use in an HTTP header."""
     return str(value).encode().decode("latin-1")
 
@@ -226,12 +229,12 @@ class Bucket(Translated):
     def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Return the container name, after checking that other settings match the defaults."""
         for name, defaults in DEFAULT_SETTINGS.items():
-            for part, value in checked_map(values.get(name) or {}, defaults, name).items():
+            for part, value in validate_map(values.get(name) or {}, defaults, name).items():
                 if str(value).lower() != str(defaults[part]).lower():
                     text = f"{part} {value} is not supported"
                     raise TemplateFault(text, name, kind="NotSupported")
         bucket = values.get("BucketName")
-        if isinstance(bucket, str) and not BUCKET.fullmatch(bucket):
+        if isinstance(bucket, str) and not BUCKET_NAME.fullmatch(bucket):
             text = (
                 "a bucket name must consist of 3 to 63 lower-case letters, digits, dots and hyphens"
             )
@@ -244,7 +247,7 @@ class Bucket(Translated):
         return {"Arn": f"arn:aws:s3:::{context.id}", "DomainName": native_attributes["DomainName"]}
 
 
-KINDS: Mapping[str, ResourceType] = {
+RESOURCE_TYPES: Mapping[str, ResourceType] = {
     "AWS::S3::Bucket": Bucket(),
     "OS::Swift::Container": Container(),
 }

@@ -19,7 +19,7 @@ from stackd.db import software_configs, software_deployments, stacks
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
 from stackd.resources.nested import ResourceGroup
 from stackd.resources.wait_conditions import Handle
-from stackd.template.definition import LATER
+from stackd.template.definition import MORE_ATTRIBUTES_LATER
 from stackd.template.resolver import UNKNOWN
 
 ACTIONS = (stacks.CREATE, stacks.UPDATE, stacks.DELETE, stacks.SUSPEND, stacks.RESUME)
@@ -65,7 +65,7 @@ class Deployment(Handle):
         del changed
         await self._deploy(context, stacks.UPDATE)
 
-    async def act(self, context: ResourceContext, action: str) -> None:
+    async def start_action(self, context: ResourceContext, action: str) -> None:
         """Deploy the config for this action, if the deployment handles it."""
         await self._deploy(context, action)
 
@@ -82,7 +82,7 @@ class Deployment(Handle):
         """
         values, table = context.properties, software_deployments.TABLE
         async with context.service.database.write() as db:
-            source = await self._source(db, context)
+            source = await self._source_config(db, context)
             if action not in (software_deployments.actions_of(source) or values["actions"]):
                 return
             config = software_configs.new_row(context.service, context.stack["project_id"], "")
@@ -91,7 +91,7 @@ class Deployment(Handle):
             config["inputs"] = software_deployments.with_values(
                 source["inputs"], values["input_values"]
             ) + self._builtin_inputs(context, action)
-            config["config"] = self.text(source, config["inputs"], values)
+            config["config"] = self.config_text(source, config["inputs"], values)
             await rows.insert(db, software_configs.TABLE, config)
             expects_signal = values["signal_transport"] != NO_SIGNAL
             columns = {
@@ -115,7 +115,7 @@ class Deployment(Handle):
                     db, software_configs.TABLE, software_configs.TABLE.c.id == existing["config_id"]
                 )
 
-    async def _source(self, db: Connection, context: ResourceContext) -> Row:
+    async def _source_config(self, db: Connection, context: ResourceContext) -> Row:
         """Return the referenced software config, or an empty one if none is set."""
         name = context.properties["config"]
         if not name:
@@ -139,12 +139,12 @@ class Deployment(Handle):
             values |= {"deploy_signal_id": self.url(context), "deploy_signal_verb": "POST"}
         return [{"name": name, "type": "String", "value": value} for name, value in values.items()]
 
-    def text(self, source: Row, inputs: list[Row], values: Mapping[str, Any]) -> str:
+    def config_text(self, source: Row, inputs: list[Row], values: Mapping[str, Any]) -> str:
         """Return the config text to deploy."""
         del inputs, values
         return str(source["config"])
 
-    async def _row(self, context: ResourceContext) -> Row | None:
+    async def _load_deployment(self, context: ResourceContext) -> Row | None:
         async with context.service.database.read() as db:
             return await rows.by_id(db, software_deployments.TABLE, context.row["id"])
 
@@ -154,7 +154,7 @@ class Deployment(Handle):
         Raises:
             Refused: The agent reported a failure, whose reason is in the message.
         """
-        row = await self._row(context)
+        row = await self._load_deployment(context)
         if row is None or (
             row["action"] in stacks.STACK_ACTIONS and row["action"] != context.row["action"]
         ):
@@ -178,7 +178,7 @@ class Deployment(Handle):
         if row is None or row["status"] != "IN_PROGRESS":
             return
         config = await rows.by_id(db, software_configs.TABLE, row["config_id"])
-        columns = software_deployments.outcome((config or {}).get("outputs") or (), signal)
+        columns = software_deployments.result_columns((config or {}).get("outputs") or (), signal)
         columns["updated_us"] = context.service.now_us()
         await rows.update(db, software_deployments.TABLE, row["id"], columns)
 
@@ -189,7 +189,7 @@ class Deployment(Handle):
         del changed
         if after["actions"] is not UNKNOWN and stacks.UPDATE not in after["actions"]:
             return current_attributes
-        return dict.fromkeys(current_attributes, UNKNOWN) | {LATER: True}
+        return dict.fromkeys(current_attributes, UNKNOWN) | {MORE_ATTRIBUTES_LATER: True}
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the agent's output values by name, with None for omitted outputs."""
@@ -207,7 +207,7 @@ class Deployment(Handle):
 
     async def is_deleted(self, context: ResourceContext) -> bool:
         """Delete the deployment once the agent has finished or the server is gone."""
-        row = await self._row(context)
+        row = await self._load_deployment(context)
         if row is None:
             return True
         awaits_agent = row["action"] == stacks.DELETE and await self._server_exists(context)
@@ -241,7 +241,7 @@ class StructuredDeployment(Deployment):
         ),
     }
 
-    def text(self, source: Row, inputs: list[Row], properties: Mapping[str, Any]) -> str:
+    def config_text(self, source: Row, inputs: list[Row], properties: Mapping[str, Any]) -> str:
         """Return the config with its input values filled in.
 
         Raises:
@@ -252,13 +252,13 @@ class StructuredDeployment(Deployment):
         if missing and properties["input_values_validate"] == "STRICT":
             raise Refused("Refused", f"the input {missing[0]} has no value")
         config = software_configs.render_config(source)["config"] if source["structured"] else {}
-        return software_deployments.text_of(
+        return software_deployments.serialize_config(
             software_deployments.substitute_inputs(config, properties["input_key"], values)
         )
 
-    async def _source(self, db: Connection, context: ResourceContext) -> Row:
+    async def _source_config(self, db: Connection, context: ResourceContext) -> Row:
         """Return the referenced config, or an empty structured config if none is set."""
-        config_row = await super()._source(db, context)
+        config_row = await super()._source_config(db, context)
         return (
             config_row
             if context.properties["config"]
@@ -269,7 +269,7 @@ class StructuredDeployment(Deployment):
 class DeploymentGroup(ResourceGroup):
     """OS::Heat::SoftwareDeploymentGroup: one config deployed to several named servers."""
 
-    member: ClassVar[str] = "OS::Heat::SoftwareDeployment"
+    member_type: ClassVar[str] = "OS::Heat::SoftwareDeployment"
     properties: ClassVar = {
         **{name: schema for name, schema in Deployment.properties.items() if name != "server"},
         "servers": Property("map", required=True, change=IN_PLACE),
@@ -280,15 +280,15 @@ class DeploymentGroup(ResourceGroup):
         "deploy_status_codes": "the value for each deployment, by server name",
     }
 
-    def resources(self, context: ResourceContext) -> dict[str, Any]:
+    def member_definitions(self, context: ResourceContext) -> dict[str, Any]:
         """Return one deployment definition per server."""
         values = {name: context.properties[name] for name in self.properties if name != "servers"}
         return {
-            name: {"type": self.member, "properties": {**values, "server": server}}
+            name: {"type": self.member_type, "properties": {**values, "server": server}}
             for name, server in context.properties["servers"].items()
         }
 
-    def examples(self, context: ResourceContext) -> dict[str, Any]:
+    def sample_members(self, context: ResourceContext) -> dict[str, Any]:
         """Return no examples, because members use the group's own properties."""
         del context
         return {}
@@ -306,7 +306,7 @@ class DeploymentGroup(ResourceGroup):
 class StructuredDeploymentGroup(DeploymentGroup):
     """OS::Heat::StructuredDeploymentGroup: a structured config for several servers."""
 
-    member = "OS::Heat::StructuredDeployment"
+    member_type = "OS::Heat::StructuredDeployment"
     properties: ClassVar = {
         **{
             name: schema
@@ -317,7 +317,7 @@ class StructuredDeploymentGroup(DeploymentGroup):
     }
 
 
-KINDS: dict[str, ResourceType] = {
+RESOURCE_TYPES: dict[str, ResourceType] = {
     "OS::Heat::SoftwareDeployment": Deployment(),
     "OS::Heat::StructuredDeployment": StructuredDeployment(),
     "OS::Heat::SoftwareDeploymentGroup": DeploymentGroup(),

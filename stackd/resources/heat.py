@@ -34,7 +34,7 @@ from stackd.template.value_checks import (
     check_scalar_list,
 )
 
-CLASSES = {
+CHARACTER_CLASSES = {
     "lettersdigits": string.ascii_letters + string.digits,
     "letters": string.ascii_letters,
     "lowercase": string.ascii_lowercase,
@@ -46,14 +46,14 @@ CLASSES = {
 LENGTH_MAX = 512
 WAIT_S_MAX = 3600.0
 MINIMUM_COUNT = Property("integer", minimum=1, maximum=LENGTH_MAX)
-NAMED = {
+IO_COMMON = {
     "name": REQUIRED_STRING,
     "description": Property(),
     "type": Property(allowed=("String", "Number", "CommaDelimitedList", "Json", "Boolean")),
 }
-INPUT = {**NAMED, "default": Property("any"), **not_implemented("replace_on_change")}
-OUTPUT = {**NAMED, "error_output": Property("boolean")}
-PART = {
+INPUT = {**IO_COMMON, "default": Property("any"), **not_implemented("replace_on_change")}
+OUTPUT = {**IO_COMMON, "error_output": Property("boolean")}
+MIME_PART = {
     **optional_strings("filename", "subtype"),
     "config": REQUIRED_STRING,
     "type": Property(allowed=("text", "multipart")),
@@ -73,13 +73,13 @@ class RandomString(ResourceType):
         "length": Property("integer", default=32, minimum=1, maximum=LENGTH_MAX, change=REPLACE),
         "character_classes": Property(
             "list",
-            parts={"class": Property(allowed=tuple(CLASSES)), "min": MINIMUM_COUNT},
+            parts={"class": Property(allowed=tuple(CHARACTER_CLASSES)), "min": MINIMUM_COUNT},
             change=REPLACE,
         ),
         "character_sequences": Property(
             "list", parts={"sequence": REQUIRED_STRING, "min": MINIMUM_COUNT}, change=REPLACE
         ),
-        "sequence": Property(allowed=tuple(CLASSES), change=REPLACE),
+        "sequence": Property(allowed=tuple(CHARACTER_CLASSES), change=REPLACE),
         "salt": Property(change=REPLACE),
     }
     attributes: ClassVar = {"value": "the text"}
@@ -90,7 +90,7 @@ class RandomString(ResourceType):
         size = values["length"]
         requirements = [
             (
-                CLASSES[character_class.get("class") or "lettersdigits"],
+                CHARACTER_CLASSES[character_class.get("class") or "lettersdigits"],
                 int(character_class.get("min") or 1),
             )
             for character_class in values["character_classes"] or ()
@@ -99,7 +99,9 @@ class RandomString(ResourceType):
             (sequence["sequence"], int(sequence.get("min") or 1))
             for sequence in values["character_sequences"] or ()
         ]
-        requirements = requirements or [(CLASSES[values["sequence"] or "lettersdigits"], 1)]
+        requirements = requirements or [
+            (CHARACTER_CLASSES[values["sequence"] or "lettersdigits"], 1)
+        ]
         if not all(letters for letters, _ in requirements):
             raise Refused("Refused", "each entry of character_sequences needs a non-empty sequence")
         if sum(minimum for _, minimum in requirements) > size:
@@ -176,7 +178,7 @@ class SoftwareConfig(ResourceType):
     structured: ClassVar[bool] = False
     group: ClassVar[str] = "Heat::Ungrouped"  # Default for templates that set no group.
 
-    def text(self, values: Mapping[str, Any]) -> str:
+    def config_text(self, values: Mapping[str, Any]) -> str:
         """Return the config text that guests receive."""
         return str(values["config"])
 
@@ -188,7 +190,10 @@ class SoftwareConfig(ResourceType):
             context.service, context.stack["project_id"], context.generated_name()
         )
         config_row |= {name: value for name, value in parts.items() if value is not None}
-        config_row |= {"config": self.text(values), "group": values.get("group") or self.group}
+        config_row |= {
+            "config": self.config_text(values),
+            "group": values.get("group") or self.group,
+        }
         config_row["structured"] = self.structured
         async with context.service.database.write() as db:
             await software_configs.insert(db, config_row)
@@ -209,7 +214,7 @@ class SoftwareConfig(ResourceType):
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the config text."""
-        return {"config": self.text(context.properties)}
+        return {"config": self.config_text(context.properties)}
 
 
 class StructuredConfig(SoftwareConfig):
@@ -221,9 +226,9 @@ class StructuredConfig(SoftwareConfig):
         "config": Property("any", default={}, change=REPLACE),
     }
 
-    def text(self, values: Mapping[str, Any]) -> str:
+    def config_text(self, values: Mapping[str, Any]) -> str:
         """Return the config serialized as JSON."""
-        return software_deployments.text_of(values["config"])
+        return software_deployments.serialize_config(values["config"])
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the structured config."""
@@ -271,9 +276,9 @@ class SoftwareComponent(SoftwareConfig):
                 )
         return {**validated, "configs": configs}
 
-    def text(self, values: Mapping[str, Any]) -> str:
+    def config_text(self, values: Mapping[str, Any]) -> str:
         """Return the configs serialized as JSON."""
-        return software_deployments.text_of({"configs": values["configs"]})
+        return software_deployments.serialize_config({"configs": values["configs"]})
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return all of the component's configs."""
@@ -286,7 +291,7 @@ class CloudConfig(SoftwareConfig):
 
     properties: ClassVar = {"cloud_config": Property("map", default={}, change=REPLACE)}
 
-    def text(self, values: Mapping[str, Any]) -> str:
+    def config_text(self, values: Mapping[str, Any]) -> str:
         """Return the settings in cloud-config format."""
         return user_data.as_cloud_config(values["cloud_config"])
 
@@ -295,7 +300,7 @@ class MultipartMime(SoftwareConfig):
     """OS::Heat::MultipartMime: several cloud-init parts in one MIME message."""
 
     properties: ClassVar = {
-        "parts": Property("list", default=[], parts=PART, change=REPLACE),
+        "parts": Property("list", default=[], parts=MIME_PART, change=REPLACE),
         "group": Property(default="Heat::Ungrouped", change=REPLACE),
     }
 
@@ -316,7 +321,9 @@ class MultipartMime(SoftwareConfig):
             text = config_row["config"] if config_row is not None and is_in_project else config
             subtype, name = str(part.get("subtype") or ""), str(part.get("filename") or "")
             parts.append(user_data.Part(text, subtype, name))
-        context.data["text"] = user_data.multipart_message(parts, context.row["id"].replace("-", ""))
+        context.data["text"] = user_data.multipart_message(
+            parts, context.row["id"].replace("-", "")
+        )
         context.properties = {**context.properties, "config": context.data["text"]}
         return await super().create(context)
 
@@ -351,7 +358,7 @@ class TimedResource(ResourceType):
         del changed
         context.data["until_us"] = self._until_us(context, "UPDATE")
 
-    async def act(self, context: ResourceContext, action: str) -> None:
+    async def start_action(self, context: ResourceContext, action: str) -> None:
         """Start the wait for a stack action."""
         context.data["until_us"] = self._until_us(context, action)
 
@@ -416,9 +423,11 @@ class TestResource(TimedResource):
     }
     attributes: ClassVar = {"output": "its value"}
 
-    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+    def update_behaviours(
+        self, before: Mapping[str, Any], after: Mapping[str, Any]
+    ) -> dict[str, str]:
         """Return the update behaviours, replacing the resource if its properties say so."""
-        changes = super().change(before, after)
+        changes = super().update_behaviours(before, after)
         if changes and (after.get("update_replace") or "update_replace_value" in changes):
             return dict.fromkeys(changes, REPLACE)
         return changes
@@ -455,7 +464,7 @@ class TestResource(TimedResource):
         return {"output": context.properties["value"], **context.properties["attributes"]}
 
 
-KINDS: dict[str, ResourceType] = {
+RESOURCE_TYPES: dict[str, ResourceType] = {
     "OS::Heat::Delay": Delay(),
     "OS::Heat::None": NoneResource(),
     "OS::Heat::RandomString": RandomString(),

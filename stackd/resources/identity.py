@@ -42,9 +42,11 @@ class IdentityResource(RestResource):
         """Resolve a Keystone object's name or ID to its ID. Raises NotFound."""
         return await context.find(f"{BASE}/{object_type}s", f"{object_type}s", name, as_admin=True)
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the request body, resolving domain and project names to IDs."""
-        fields = await super().body(context, properties)
+        fields = await super().request_body(context, properties)
         for name, object_type in (
             ("domain_id", "domain"),
             ("parent_id", "project"),
@@ -64,7 +66,9 @@ class Domain(IdentityResource):
 
     async def remove(self, context: ResourceContext) -> None:
         """Disable and then delete the domain, because an enabled one cannot be deleted."""
-        await self.request(context, "PATCH", f"{self.path}/{context.id}", {"domain": {"enabled": False}})
+        await self.request(
+            context, "PATCH", f"{self.path}/{context.id}", {"domain": {"enabled": False}}
+        )
         await super().remove(context)
 
 
@@ -134,9 +138,11 @@ class Endpoint(IdentityResource):
         "enabled": ENABLED,
     }
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the request body, resolving the service name to an ID."""
-        fields = await super().body(context, properties)
+        fields = await super().request_body(context, properties)
         if "service_id" in fields:
             fields["service_id"] = await self.resolve_id(context, "service", fields["service_id"])
         return fields
@@ -158,7 +164,7 @@ class RoleAssignee(IdentityResource):
                 raise TemplateFault(text, f"{location}.roles")
         return validated
 
-    async def links(
+    async def assignment_paths(
         self, context: ResourceContext, assignee_id: str, values: Mapping[str, Any]
     ) -> set[str]:
         """Return the API paths of the requested role assignments and group memberships.
@@ -176,9 +182,14 @@ class RoleAssignee(IdentityResource):
             paths.add(f"groups/{await self.resolve_id(context, 'group', name)}/users/{assignee_id}")
         return paths
 
-    async def link(self, context: ResourceContext, assignee_id: str, values: Mapping[str, Any]) -> None:
+    async def sync_assignments(
+        self, context: ResourceContext, assignee_id: str, values: Mapping[str, Any]
+    ) -> None:
         """Add the requested assignments and memberships, and remove earlier ones."""
-        before, after = set(context.data.get("links", ())), await self.links(context, assignee_id, values)
+        before, after = (
+            set(context.data.get("links", ())),
+            await self.assignment_paths(context, assignee_id, values),
+        )
         for path in sorted(after - before):
             await self.request(context, "PUT", f"{BASE}/{path}")
         for path in sorted(before - after):
@@ -190,13 +201,13 @@ class RoleAssignee(IdentityResource):
     async def create(self, context: ResourceContext) -> str:
         """Create the object with its roles and group memberships."""
         assignee_id = await super().create(context)
-        await self.link(context, assignee_id, context.properties)
+        await self.sync_assignments(context, assignee_id, context.properties)
         return assignee_id
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the object with its roles and group memberships."""
         await super().update(context, changed)
-        await self.link(context, context.id, context.properties)
+        await self.sync_assignments(context, context.id, context.properties)
 
 
 class Group(RoleAssignee):
@@ -243,18 +254,20 @@ class UserRoles(RoleAssignee):
 
     async def create(self, context: ResourceContext) -> str:
         """Assign the roles."""
-        assignee_id = await self.resolve_id(context, self.singular, context.properties[self.singular])
-        await self.link(context, assignee_id, context.properties)
+        assignee_id = await self.resolve_id(
+            context, self.singular, context.properties[self.singular]
+        )
+        await self.sync_assignments(context, assignee_id, context.properties)
         return assignee_id
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Add and remove role assignments to match the properties."""
         del changed
-        await self.link(context, context.id, context.properties)
+        await self.sync_assignments(context, context.id, context.properties)
 
     async def remove(self, context: ResourceContext) -> None:
         """Remove all role assignments, leaving the user or group in place."""
-        await self.link(context, context.id, {})
+        await self.sync_assignments(context, context.id, {})
 
     async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True, because assignments are removed immediately."""
@@ -272,7 +285,7 @@ class GroupRoles(UserRoles):
     }
 
 
-KINDS = {
+RESOURCE_TYPES = {
     "OS::Keystone::Domain": Domain(),
     "OS::Keystone::Endpoint": Endpoint(),
     "OS::Keystone::Group": Group(),

@@ -19,10 +19,12 @@ from stackd.template.resolver import has_unknown
 IN_EFFECT = "in_effect"
 
 
-def record(context: ResourceContext, resource_type: ResourceType, requested: Mapping[str, Any]) -> None:
+def record(
+    context: ResourceContext, resource_type: ResourceType, requested: Mapping[str, Any]
+) -> None:
     """Store in the resource data which values stay in effect after an update to `requested`."""
     in_effect = dict(context.data.pop(IN_EFFECT, {}))
-    ignored = resource_type.ignored(requested)
+    ignored = resource_type.ignored_properties(requested)
     for name in {*ignored, *in_effect}:
         stored = context.row["properties"].get(name)
         if stored == requested.get(name):

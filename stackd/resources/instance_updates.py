@@ -15,7 +15,7 @@ from core.sql.rows import Row
 from stackd.resources.amazon_network import external_network
 from stackd.resources.base import ResourceContext
 from stackd.resources.network import BASE as NETWORKS
-from stackd.resources.network import group
+from stackd.resources.network import resolve_security_group
 from stackd.resources.volume import MULTIATTACH_VERSION, SERVERS, Volume
 
 Entries = Sequence[Mapping[str, Any]]
@@ -96,12 +96,14 @@ async def sync_volumes(context: ResourceContext) -> bool:
 
 
 async def _volume(context: ResourceContext, volume_id: str) -> Row:
-    return dict((await context.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"])
+    return dict(
+        (await context.request("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
+    )
 
 
 async def set_security_groups(context: ResourceContext, names: Sequence[str]) -> None:
     """Give all ports of the instance exactly these security groups (names or IDs)."""
-    requested = {await group(context, name) for name in names}
+    requested = {await resolve_security_group(context, name) for name in names}
     ports = (await context.request("GET", f"{NETWORKS}/ports?device_id={context.id}"))["ports"]
     current = {group_id for port in ports for group_id in port["security_groups"]}
     for action, group_ids in (("add", requested), ("remove", current - requested)):
@@ -118,8 +120,13 @@ async def attached_interfaces(context: ResourceContext) -> list[Row]:
 
 async def update_port(context: ResourceContext, port_id: str, interface: Mapping[str, Any]) -> None:
     """Apply `GroupSet` and `AssociatePublicIpAddress` to a port that the instance keeps."""
-    groups = [await group(context, name) for name in interface.get("GroupSet") or ["default"]]
-    await context.request("PUT", f"{NETWORKS}/ports/{port_id}", {"port": {"security_groups": groups}})
+    groups = [
+        await resolve_security_group(context, name)
+        for name in interface.get("GroupSet") or ["default"]
+    ]
+    await context.request(
+        "PUT", f"{NETWORKS}/ports/{port_id}", {"port": {"security_groups": groups}}
+    )
     is_public = str(interface.get("AssociatePublicIpAddress")).lower()
     addresses = await _floating_ips(context, port_id)
     if is_public == "true" and not addresses:

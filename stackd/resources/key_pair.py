@@ -14,7 +14,7 @@ from stackd.resources.base import (
     ResourceContext,
     not_implemented,
 )
-from stackd.resources.nova_api import BASE, TYPED
+from stackd.resources.nova_api import BASE, KEY_TYPE_MICROVERSION
 from stackd.resources.rest_resource import RestResource
 
 CERTIFICATE = "x509"  # Key pair type with which Windows encrypts its password.
@@ -36,7 +36,7 @@ class KeyPair(RestResource):
         "private_key": "available if the key was generated and saved",
     }
 
-    async def prepare(self, context: ResourceContext) -> None:
+    async def prepare_create(self, context: ResourceContext) -> None:
         """Generate a key pair if the template provides no public key."""
         if not context.properties["public_key"]:
             generate, now_s = keypairs.generate, context.service.now_us() // 1_000_000
@@ -57,7 +57,9 @@ class KeyPair(RestResource):
             "public_key": public,
             "type": properties["type"] or "ssh",
         }
-        reply = await context.request("POST", self.path, {self.singular: body}, version=TYPED)
+        reply = await context.request(
+            "POST", self.path, {self.singular: body}, version=KEY_TYPE_MICROVERSION
+        )
         key_pair = reply[self.singular]
         context.data["user_id"] = context.stack["user_id"]
         return str(key_pair["name"])

@@ -28,46 +28,50 @@ from stackd.resources.base import (
 from stackd.resources.nested_members import (
     member_attributes,
     member_reference,
-    numbered,
     referenced_members,
     removed_members,
     resolved_members,
+    substitute_index,
 )
 from stackd.resources.update_policy import BATCH, ROLLING, batch_size
 from stackd.restore import MEMBERSHIP
 from stackd.template.definition import (
-    FAILURES,
-    LATER,
     MEMBERS,
+    MORE_ATTRIBUTES_LATER,
+    OUTPUT_ERRORS,
     ResolvedTemplate,
     StackDefinition,
     secrets_of,
 )
 from stackd.template.environment import Environment
-from stackd.template.hot import SUGGESTION_PREFIX, VERSION, VERSIONS, load_document, section
+from stackd.template.hot import SUGGESTION_PREFIX, VERSION_KEY, VERSIONS, load_document, section
 from stackd.template.languages import parse_template
 from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, has_unknown, json_size
-from stackd.template.yaql_client import Expressions
+from stackd.template.yaql_client import YaqlEvaluator
 
-GROUP_MAX = 1000
+GROUP_SIZE_MAX = 1000
 SOURCES = "OS::sources"  # Internal property: a digest of the files and environment.
 # Internal property with the data for `resource_facade` in the nested stack.
 FACADE = "OS::facade"
 # Internal property with the nested resources whose attributes the parent uses.
 REFERENCED_MEMBERS = "OS::asked"
 # Internal property with the batch policy for creating and updating group members.
-POLICY = "OS::update_policy"
-MEMBER = {"type": REQUIRED_STRING, "properties": Property("map"), "metadata": Property("map")}
+UPDATE_POLICY = "OS::update_policy"
+MEMBER_SCHEMA = {
+    "type": REQUIRED_STRING,
+    "properties": Property("map"),
+    "metadata": Property("map"),
+}
 # Properties that `members` reads.
-SIZES = ("count", "index_var", "min_size", "max_size", "desired_capacity")
+SIZE_PROPERTIES = ("count", "index_var", "min_size", "max_size", "desired_capacity")
 # Empty values of parameter types, where they differ from "".
-EMPTY = {"number": 0, "boolean": False, "json": "{}"}
+EMPTY_VALUES = {"number": 0, "boolean": False, "json": "{}"}
 # Reported as changed if a restore has not reached the resource yet.
 RESTORED = "OS::restored"
 TEMPLATE_PATH = "OS::template"  # Reported as changed if the type resolves to another file.
 
 
-class Nested(ResourceType):
+class NestedStack(ResourceType):
     """Base class for resources that are implemented as a nested stack."""
 
     only_waits = any_attribute = True
@@ -76,7 +80,7 @@ class Nested(ResourceType):
         """Return the nested stack's definition. Raises TemplateFault."""
         raise NotImplementedError
 
-    def sample(self, context: ResourceContext) -> StackDefinition | None:
+    def sample_definition(self, context: ResourceContext) -> StackDefinition | None:
         """Return the part of the definition that can be validated in advance, or None.
 
         Properties may be UNKNOWN. Raises Refused if they are invalid.
@@ -84,14 +88,22 @@ class Nested(ResourceType):
         del context
         return None
 
-    async def prepare(self, context: ResourceContext) -> None:
+    async def prepare_create(self, context: ResourceContext) -> None:
         """Validate the nested template and its constraints. Raises TemplateFault."""
-        await custom_constraints.check(context, await context.service.offload(self._check, context))
+        await custom_constraints.check(
+            context, await context.service.offload(self._resolve_nested, context)
+        )
 
-    def _check(self, context: ResourceContext) -> ResolvedTemplate:
-        placeholder_row = {"name": context.generated_name(), "id": "", "project_id": context.stack["project_id"]}
+    def _resolve_nested(self, context: ResourceContext) -> ResolvedTemplate:
+        placeholder_row = {
+            "name": context.generated_name(),
+            "id": "",
+            "project_id": context.stack["project_id"],
+        }
         return ResolvedTemplate(
-            self.nested_definition(context), stacks.pseudo_parameters(placeholder_row), evaluate=Expressions()
+            self.nested_definition(context),
+            stacks.pseudo_parameters(placeholder_row),
+            evaluate=YaqlEvaluator(),
         )
 
     async def create(self, context: ResourceContext) -> str:
@@ -127,17 +139,19 @@ class Nested(ResourceType):
         minutes: int | None = context.stack["timeout_min"]
         return minutes
 
-    async def _change(self, context: ResourceContext, nested: Row, action: str, **columns: Any) -> None:
+    async def _start_stack_action(
+        self, context: ResourceContext, nested: Row, action: str, **columns: Any
+    ) -> None:
         """Start an action on the nested stack."""
         columns |= {"action": action, "status": stacks.IN_PROGRESS}
         columns |= {"revision": nested["revision"] + 1, "started_us": context.service.now_us()}
         columns |= {"reason": f"Stack {action} started", "timeout_min": self.timeout_min(context)}
         async with context.service.database.write() as db:
-            await stacks.change(db, context.service, nested, **columns)
+            await stacks.update_stack(db, context.service, nested, **columns)
 
-    async def act(self, context: ResourceContext, action: str) -> None:
+    async def start_action(self, context: ResourceContext, action: str) -> None:
         """Start the same action on the nested stack."""
-        await self._change(context, await self.nested_stack(context), action)
+        await self._start_stack_action(context, await self.nested_stack(context), action)
 
     async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True once the nested stack has completed the action."""
@@ -172,7 +186,7 @@ class Nested(ResourceType):
         await self.nested_stack(context)
         return {SOURCES: None}
 
-    async def plan(self, context: ResourceContext) -> None:
+    async def plan_nested_update(self, context: ResourceContext) -> None:
         """Store update decisions in the resource data before the definition is built.
 
         It must only read from the database, because previews also call it.
@@ -181,13 +195,13 @@ class Nested(ResourceType):
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Start updating the nested stack to its new definition."""
         del changed
-        await self.plan(context)
+        await self.plan_nested_update(context)
         definition = msgspec.to_builtins(self.nested_definition(context))
         nested = await self.nested_stack(context)
         grown_bytes = quota.size_of(definition) - nested["summary"].get("bytes", 0)
         async with context.service.database.read() as db:
             await quota.check_nested(db, nested["project_id"], grown_bytes)
-        await self._change(context, nested, stacks.UPDATE, definition=definition)
+        await self._start_stack_action(context, nested, stacks.UPDATE, definition=definition)
 
     async def remove(self, context: ResourceContext) -> None:
         """Start deleting the nested stack and its resources."""
@@ -195,9 +209,9 @@ class Nested(ResourceType):
         if nested["action"] != stacks.DELETE or nested["status"] == stacks.FAILED:
             removers = admin_rights.admins_of(context.stack)
             definition = {**nested["definition"], "files": {}, "removers": removers}
-            await self._change(context, nested, stacks.DELETE, definition=definition)
+            await self._start_stack_action(context, nested, stacks.DELETE, definition=definition)
 
-    async def release(self, context: ResourceContext) -> None:
+    async def prepare_retain(self, context: ResourceContext) -> None:
         """Turn the nested stack into a root stack that users can update and delete."""
         nested = await self.nested_stack(context)
         root_columns: Row = {
@@ -215,7 +229,7 @@ class Nested(ResourceType):
                 level_ids = [nested_stack["id"] for nested_stack in children]
                 in_level = stacks.TABLE.c.id.in_(level_ids)
                 await rows.update_where(db, stacks.TABLE, {"root_id": nested["id"]}, in_level)
-            new_root = await stacks.change(db, context.service, nested, **root_columns)
+            new_root = await stacks.update_stack(db, context.service, nested, **root_columns)
             if new_root["status"] == stacks.IN_PROGRESS:
                 await stacks.enqueue(db, context.service, new_root)
 
@@ -234,8 +248,8 @@ class Nested(ResourceType):
     ) -> Row:
         """Mark all attributes as unknown, for previews that skip the nested stack."""
         del after, changed
-        return dict.fromkeys(current_attributes.keys() - {FAILURES, MEMBERS}, UNKNOWN) | {
-            LATER: True
+        return dict.fromkeys(current_attributes.keys() - {OUTPUT_ERRORS, MEMBERS}, UNKNOWN) | {
+            MORE_ATTRIBUTES_LATER: True
         }
 
     def predict_attributes(self, context: ResourceContext, resolved: ResolvedTemplate) -> Row:
@@ -253,7 +267,7 @@ class Nested(ResourceType):
         """Return the nested stack's outputs, both under `outputs` and by name."""
         nested = await self.nested_stack(context)
         async with context.service.database.read() as db:
-            resource_rows = await stacks.resources_of(db, nested["id"])
+            resource_rows = await stacks.list_resources(db, nested["id"])
         outputs = await context.service.offload(stacks.outputs, nested, resource_rows)
         attributes = {**outputs.values, "outputs": outputs.values}
         attributes = {"stack_name": nested["name"], "OS::stack_id": nested["id"], **attributes}
@@ -262,13 +276,15 @@ class Nested(ResourceType):
             attributes[MEMBERS] = {
                 row["name"]: member_attributes(row) for row in current if row["name"] in referenced
             }
-        return {**attributes, FAILURES: outputs.failures} if outputs.failures else attributes
+        return {**attributes, OUTPUT_ERRORS: outputs.failures} if outputs.failures else attributes
 
     def _build_definition(
         self, context: ResourceContext, template: dict[str, Any], parameters: dict[str, Any]
     ) -> StackDefinition:
         parent = stacks.load_definition(context.stack["definition"])
-        registry = parent.environment.for_nested_stack(context.row["name"], context.row["resolved_type"])
+        registry = parent.environment.for_nested_stack(
+            context.row["name"], context.row["resolved_type"]
+        )
         environment = Environment(parameters, parent.environment.parameter_defaults, registry)
         return StackDefinition(
             template,
@@ -280,11 +296,11 @@ class Nested(ResourceType):
             hiders=parent.hiders,
             facade={"metadata": {}, "deletion_policy": "Delete", "update_policy": {}}
             | context.properties.get(FACADE, {}),
-            restoring=_restored(context),
+            restoring=_restore_order(context),
         )
 
 
-class Stack(Nested):
+class InlineStack(NestedStack):
     """OS::Heat::Stack: a nested stack with an inline template."""
 
     properties: ClassVar = {
@@ -333,9 +349,11 @@ class Stack(Nested):
     def nested_definition(self, context: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition from `template` and `parameters`."""
         values = context.properties
-        return self._build_definition(context, load_document(values["template"]), values["parameters"])
+        return self._build_definition(
+            context, load_document(values["template"]), values["parameters"]
+        )
 
-    def sample(self, context: ResourceContext) -> StackDefinition | None:
+    def sample_definition(self, context: ResourceContext) -> StackDefinition | None:
         """Return the full definition once the template and parameter names are known."""
         values = context.properties
         return (
@@ -345,7 +363,7 @@ class Stack(Nested):
         )
 
 
-class File(Nested):
+class TemplateResource(NestedStack):
     """Nested stack from a template file, with its properties as parameters."""
 
     any_property = True
@@ -354,14 +372,14 @@ class File(Nested):
         "OS::stack_id": "the ID of the nested stack",
     }
 
-    def text(self, context: ResourceContext) -> str:
+    def template_text(self, context: ResourceContext) -> str:
         """Return the template file's text. Raises TemplateFault if it is missing."""
         files, name = context.stack["definition"]["files"], context.row["resolved_type"]
         if name not in files:
             raise TemplateFault(f'the template "{name}" is not among the files')
         return str(files[name])
 
-    def sample(self, context: ResourceContext) -> StackDefinition | None:
+    def sample_definition(self, context: ResourceContext) -> StackDefinition | None:
         """Return the full definition, or None while the property names are unknown."""
         return self.nested_definition(context) if context.properties else None
 
@@ -378,7 +396,10 @@ class File(Nested):
 
         As in Heat, null means the parameter's default, or else its type's empty value.
         """
-        template, values = load_document(self.text(context)), self.parameter_values(context)
+        template, values = (
+            load_document(self.template_text(context)),
+            self.parameter_values(context),
+        )
         if nulls := [key for key, value in context.properties.items() if value is None]:
             declared = parse_template(template).parameters
             defaults = stacks.load_definition(
@@ -386,7 +407,7 @@ class File(Nested):
             ).environment.parameter_defaults
             for key in nulls:
                 if key in declared and defaults.get(key, declared[key].get("default")) is None:
-                    values[key] = EMPTY.get(str(declared[key].get("type")), "")
+                    values[key] = EMPTY_VALUES.get(str(declared[key].get("type")), "")
         return self._build_definition(context, template, values)
 
     def reference(self, row: Row) -> Any:
@@ -394,13 +415,13 @@ class File(Nested):
         return row["attributes"].get("OS::stack_id") or row["physical_id"]
 
 
-class ResourceGroup(Nested):
+class ResourceGroup(NestedStack):
     """OS::Heat::ResourceGroup: `count` resources of one definition, named by index."""
 
     properties: ClassVar = {
         "count": Property("integer", default=1, minimum=0, change=IN_PLACE),
         "index_var": Property(default="%index%", change=IN_PLACE),
-        "resource_def": Property("map", required=True, change=IN_PLACE, parts=MEMBER),
+        "resource_def": Property("map", required=True, change=IN_PLACE, parts=MEMBER_SCHEMA),
         "removal_policies": Property(
             "list", default=[], change=IN_PLACE, parts={"resource_list": Property("list")}
         ),
@@ -415,37 +436,44 @@ class ResourceGroup(Nested):
         "removed_rsrc_list": "names of removed members, which are not used again",
     }
 
-    def members(self, context: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
+    def member_spec(self, context: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
         """Return the member count, definition, index placeholder and removed names.
 
         Raises:
             Refused: The count is out of range.
         """
         values = context.properties
-        if not 0 <= values["count"] <= GROUP_MAX:
-            raise Refused("Refused", f"count must be between 0 and {GROUP_MAX}")
-        return values["count"], values["resource_def"], values["index_var"], removed_members(context)
+        if not 0 <= values["count"] <= GROUP_SIZE_MAX:
+            raise Refused("Refused", f"count must be between 0 and {GROUP_SIZE_MAX}")
+        return (
+            values["count"],
+            values["resource_def"],
+            values["index_var"],
+            removed_members(context),
+        )
 
-    def resources(self, context: ResourceContext) -> dict[str, Any]:
+    def member_definitions(self, context: ResourceContext) -> dict[str, Any]:
         """Return the member definitions by name."""
-        count, definition, index_var, removed = self.members(context)
+        count, definition, index_var, removed = self.member_spec(context)
         if count * json_size(definition) > RESULT_CHARS_MAX:
             raise Refused("Refused", f"{count} members produce too much data for one template")
         numbers = (str(number) for number in itertools.count() if str(number) not in removed)
         names = list(itertools.islice(numbers, count))
-        return {name: numbered(definition, index_var, name) for name in names}
+        return {name: substitute_index(definition, index_var, name) for name in names}
 
-    def policy(self, context: ResourceContext) -> Mapping[str, Any]:
+    def update_policy(self, context: ResourceContext) -> Mapping[str, Any]:
         """Return the group's update policy."""
-        return context.properties.get(POLICY) or {}
+        return context.properties.get(UPDATE_POLICY) or {}
 
     def nested_definition(self, context: ResourceContext) -> StackDefinition:
         """Build the nested stack's definition with all members.
 
         Under a batch policy, each member depends on the member one batch earlier.
         """
-        resources = self.resources(context)
-        policy = self.policy(context).get(BATCH if context.row["physical_id"] is None else ROLLING)
+        resources = self.member_definitions(context)
+        policy = self.update_policy(context).get(
+            BATCH if context.row["physical_id"] is None else ROLLING
+        )
         if policy is not None:
             names, size = list(resources), batch_size(policy, len(resources))
             for before, name in zip(names, names[size:], strict=False):
@@ -456,27 +484,27 @@ class ResourceGroup(Nested):
     def _group_definition(
         self, context: ResourceContext, resources: dict[str, Any]
     ) -> StackDefinition:
-        version = context.stack["definition"]["template"].get(VERSION, VERSIONS[-1])
+        version = context.stack["definition"]["template"].get(VERSION_KEY, VERSIONS[-1])
         return self._build_definition(
             context, {"heat_template_version": version, "resources": resources}, {}
         )
 
-    def examples(self, context: ResourceContext) -> dict[str, Any]:
+    def sample_members(self, context: ResourceContext) -> dict[str, Any]:
         """Return a representative member for validation, if one is certain to exist.
 
         Raises Refused for an invalid count.
         """
         values = context.properties
-        if any(values.get(name) is UNKNOWN for name in SIZES):
+        if any(values.get(name) is UNKNOWN for name in SIZE_PROPERTIES):
             return {}
-        count, definition, index_var, _ = self.members(context)
-        return {"0": numbered(definition, index_var, "0")} if count else {}
+        count, definition, index_var, _ = self.member_spec(context)
+        return {"0": substitute_index(definition, index_var, "0")} if count else {}
 
-    def sample(self, context: ResourceContext) -> StackDefinition | None:
+    def sample_definition(self, context: ResourceContext) -> StackDefinition | None:
         """Return a definition with the example members whose types are known."""
         resolved_examples = {
             name: example
-            for name, example in self.examples(context).items()
+            for name, example in self.sample_members(context).items()
             if example is not UNKNOWN
             and not has_unknown(
                 [example[part] for part in example.keys() - {"properties", "metadata"}]
@@ -484,12 +512,12 @@ class ResourceGroup(Nested):
         }
         return self._group_definition(context, resolved_examples) if resolved_examples else None
 
-    async def prepare(self, context: ResourceContext) -> None:
+    async def prepare_create(self, context: ResourceContext) -> None:
         """Load the membership from a snapshot being restored, then validate the group."""
-        context.data |= _restored(context).get("members", {})
-        await super().prepare(context)
+        context.data |= _restore_order(context).get("members", {})
+        await super().prepare_create(context)
 
-    async def plan(self, context: ResourceContext) -> None:
+    async def plan_nested_update(self, context: ResourceContext) -> None:
         """Apply `removal_policies`, which list members by name or by reference ID."""
         if _apply_snapshot_membership(context):
             return
@@ -510,7 +538,7 @@ class ResourceGroup(Nested):
     async def member_rows(self, context: ResourceContext) -> list[Row]:
         """Return the rows of the group's current members."""
         async with context.service.database.read() as db:
-            resource_rows = await stacks.resources_of(db, context.id)
+            resource_rows = await stacks.list_resources(db, context.id)
         return [row for row in resource_rows if not row["replaced"]]
 
     def predict_attributes(self, context: ResourceContext, resolved: ResolvedTemplate) -> Row:
@@ -522,7 +550,11 @@ class ResourceGroup(Nested):
         refs = {name: resolved.reference(name) for name in resolved.resources}
         predicted = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
         inherited = before if members == before.get(MEMBERS) else dict.fromkeys(before, UNKNOWN)
-        return {**inherited, **predicted, "removed_rsrc_list": sorted(removed_members(context), key=int)}
+        return {
+            **inherited,
+            **predicted,
+            "removed_rsrc_list": sorted(removed_members(context), key=int),
+        }
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the members' references in order, and their attributes."""
@@ -533,9 +565,9 @@ class ResourceGroup(Nested):
         return {**attributes, "removed_rsrc_list": sorted(removed_members(context), key=int)}
 
 
-def _restored(context: ResourceContext) -> Row:
+def _restore_order(context: ResourceContext) -> Row:
     """Return the part of an unfinished restore that applies to this nested stack."""
-    return restore.part(
+    return restore.entry_for(
         restore.order_of(context.stack["definition"]), context.row["name"], context.row["type"]
     )
 
@@ -545,7 +577,7 @@ def _apply_snapshot_membership(context: ResourceContext) -> bool:
 
     If a failed restore is abandoned, the earlier membership is put back.
     """
-    restored, before = _restored(context), context.data.pop("unrestored", None)
+    restored, before = _restore_order(context), context.data.pop("unrestored", None)
     members = {name: context.data.pop(name) for name in MEMBERSHIP if name in context.data}
     if before is not None and context.row["status"] == stacks.FAILED:
         members = before
@@ -559,8 +591,8 @@ def outputs_in(text: str) -> set[str]:
     return set(section(load_document(text).get("outputs"), "outputs"))
 
 
-FILE = File()
-KINDS: dict[str, ResourceType] = {
-    "OS::Heat::Stack": Stack(),
+TEMPLATE_RESOURCE = TemplateResource()
+RESOURCE_TYPES: dict[str, ResourceType] = {
+    "OS::Heat::Stack": InlineStack(),
     "OS::Heat::ResourceGroup": ResourceGroup(),
 }

@@ -47,15 +47,15 @@ def removed_members(context: ResourceContext) -> set[str]:
     return set(context.data.get("gone", ()))
 
 
-def numbered(value: Any, index_var: str, number: str) -> Any:
+def substitute_index(value: Any, index_var: str, number: str) -> Any:
     """Return `value` with `index_var` replaced by `number` in all nested strings and keys."""
     if isinstance(value, str):
         return value.replace(index_var, number)
     if isinstance(value, list):
-        return [numbered(item, index_var, number) for item in value]
+        return [substitute_index(item, index_var, number) for item in value]
     if isinstance(value, dict):
         return {
-            numbered(name, index_var, number): numbered(item, index_var, number)
+            substitute_index(name, index_var, number): substitute_index(item, index_var, number)
             for name, item in value.items()
         }
     return value

@@ -26,9 +26,11 @@ BASE = "/network/v2.0"
 TEXT, FLAG = Property(change=IN_PLACE), Property("boolean", change=IN_PLACE)
 NUMBER = Property("integer", change=IN_PLACE)
 LIST, MAP = Property("list", change=IN_PLACE), Property("map", change=IN_PLACE)
-ALWAYS = "REPLACE_ALWAYS"
+REPLACE_ALWAYS = "REPLACE_ALWAYS"
 COMMON_PROPERTIES = {"value_specs": MAP, "tags": LIST}
-ZONED = replacing({"tenant_id": Property(), "availability_zone_hints": Property("list")})
+PROJECT_AND_ZONE_PROPERTIES = replacing(
+    {"tenant_id": Property(), "availability_zone_hints": Property("list")}
+)
 FIXED_ZONE_HINTS = {"availability_zone_hints": Property("list", change=UNSUPPORTED)}
 ROUTE = dict.fromkeys(("destination", "nexthop"), REQUIRED_STRING)
 IPV6_MODE = Property(allowed=("dhcpv6-stateful", "dhcpv6-stateless", "slaac"), change=REPLACE)
@@ -60,7 +62,7 @@ class NeutronResource(RestResource):
     """Base class for Networking API resource types."""
 
     omitted_properties: ClassVar = frozenset({"value_specs", "tags"})
-    empty: ClassVar[Mapping[str, Any]] = {  # Values to send when a property is removed.
+    cleared_values: ClassVar[Mapping[str, Any]] = {  # Values to send when a property is removed.
         **dict.fromkeys(("port_id", "fixed_ip_address", "gateway_ip")),
         **dict.fromkeys(("name", "description", "dns_name", "dns_domain"), ""),
         **dict.fromkeys(("allocation_pools", "allowed_address_pairs", "host_routes"), ()),
@@ -91,47 +93,58 @@ class NeutronResource(RestResource):
             method, target, body, as_admin=self.admin_only or _is_for_other_project(context)
         )
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the request body, merging in `value_specs`."""
-        return await super().body(context, properties) | dict(properties.get("value_specs") or {})
+        return await super().request_body(context, properties) | dict(
+            properties.get("value_specs") or {}
+        )
 
     async def create(self, context: ResourceContext) -> str:
         """Create the resource, then set its tags with a separate request."""
         resource_id = await super().create(context)
         if context.properties.get("tags"):
             await self.request(
-                context, "PUT", f"{self.path}/{resource_id}/tags", {"tags": context.properties["tags"]}
+                context,
+                "PUT",
+                f"{self.path}/{resource_id}/tags",
+                {"tags": context.properties["tags"]},
             )
         return resource_id
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the resource, clearing the properties that the template dropped."""
         cleared = {
-            name: self.empty[name]
+            name: self.cleared_values[name]
             for name, value in changed.items()
-            if value is None and name in self.empty
+            if value is None and name in self.cleared_values
         }
-        body = await self.body(context, changed) | cleared
+        body = await self.request_body(context, changed) | cleared
         if body:
-            await self.request(context, self.method, f"{self.path}/{context.id}", {self.singular: body})
+            await self.request(
+                context, self.method, f"{self.path}/{context.id}", {self.singular: body}
+            )
         if "tags" in changed:
             await self.request(
                 context, "PUT", f"{self.path}/{context.id}/tags", {"tags": changed["tags"] or []}
             )
 
-    async def network(self, context: ResourceContext, name: Any) -> str:
+    async def resolve_network(self, context: ResourceContext, name: Any) -> str:
         """Resolve a network's name or ID to its ID."""
         return await context.find(f"{BASE}/networks", "networks", name)
 
-    async def subnet(self, context: ResourceContext, name: Any) -> str:
+    async def resolve_subnet(self, context: ResourceContext, name: Any) -> str:
         """Resolve a subnet's name or ID to its ID."""
         return await context.find(f"{BASE}/subnets", "subnets", name)
 
-    async def address(self, context: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:
+    async def resolve_fixed_ip(
+        self, context: ResourceContext, entry: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Return a `fixed_ips` entry with its subnet resolved to an ID."""
         fixed_ip = {"ip_address": entry["ip_address"]} if entry.get("ip_address") else {}
         if subnet := entry.get("subnet") or entry.get("subnet_id"):
-            fixed_ip["subnet_id"] = await self.subnet(context, subnet)
+            fixed_ip["subnet_id"] = await self.resolve_subnet(context, subnet)
         return fixed_ip
 
 
@@ -181,7 +194,7 @@ class Net(ShareableResource):
         "shared": Property("boolean", default=False, change=IN_PLACE),
         "port_security_enabled": FLAG,
         "dns_domain": TEXT,
-        **ZONED,
+        **PROJECT_AND_ZONE_PROPERTIES,
         **not_implemented("dhcp_agent_ids", "qos_policy"),
     }
 
@@ -259,12 +272,14 @@ class Subnet(NeutronResource):
             values = {**values, "gateway_ip": ""}
         return super().validate_properties(values, location)
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the request body, resolving names. A null or "" gateway means none."""
-        fields = await super().body(context, properties)
+        fields = await super().request_body(context, properties)
         network = fields.pop("network", None) or fields.pop("network_id", None)
         if network:
-            fields["network_id"] = await self.network(context, network)
+            fields["network_id"] = await self.resolve_network(context, network)
         if pool := fields.pop("subnetpool", None):
             fields["subnetpool_id"] = await context.find(f"{BASE}/subnetpools", "subnetpools", pool)
         if fields.get("gateway_ip") in {"", "~"}:
@@ -329,30 +344,41 @@ class Port(NeutronResource):
         "fixed_ips": Property(
             "list", change=IN_PLACE, parts=optional_strings("subnet", "subnet_id", "ip_address")
         ),
-        "replacement_policy": Property(default="AUTO", allowed=("AUTO", ALWAYS), change=IN_PLACE),
+        "replacement_policy": Property(
+            default="AUTO", allowed=("AUTO", REPLACE_ALWAYS), change=IN_PLACE
+        ),
         "security_groups": LIST,
         "device_id": TEXT,
         "device_owner": TEXT,
         "dns_name": TEXT,
     }
 
-    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+    def update_behaviours(
+        self, before: Mapping[str, Any], after: Mapping[str, Any]
+    ) -> dict[str, str]:
         """Return the update behaviours, forcing replacement under REPLACE_ALWAYS."""
-        always_replaces = after["replacement_policy"] == ALWAYS
-        return super().change(before, after) | ({"replacement_policy": REPLACE} if always_replaces else {})
+        always_replaces = after["replacement_policy"] == REPLACE_ALWAYS
+        return super().update_behaviours(before, after) | (
+            {"replacement_policy": REPLACE} if always_replaces else {}
+        )
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the request body, resolving network, subnet and group names to IDs."""
-        fields = await super().body(context, properties)
+        fields = await super().request_body(context, properties)
         if network := fields.pop("network", None) or fields.pop("network_id", None):
-            fields["network_id"] = await self.network(context, network)
+            fields["network_id"] = await self.resolve_network(context, network)
         if properties.get("no_fixed_ips"):
             fields["fixed_ips"] = []
         if "fixed_ips" in fields:
-            fields["fixed_ips"] = [await self.address(context, entry) for entry in fields["fixed_ips"]]
+            fields["fixed_ips"] = [
+                await self.resolve_fixed_ip(context, entry) for entry in fields["fixed_ips"]
+            ]
         if "security_groups" in fields:
             fields["security_groups"] = [
-                await group(context, group_name) for group_name in fields["security_groups"]
+                await resolve_security_group(context, group_name)
+                for group_name in fields["security_groups"]
             ]
         return fields
 
@@ -360,7 +386,9 @@ class Port(NeutronResource):
         """Return the port's attributes, including its network and subnet details."""
         port = await super().get_attributes(context)
         subnet_ids = [fixed_ip["subnet_id"] for fixed_ip in port["fixed_ips"]]
-        subnets = [await context.request("GET", f"{BASE}/subnets/{subnet_id}") for subnet_id in subnet_ids]
+        subnets = [
+            await context.request("GET", f"{BASE}/subnets/{subnet_id}") for subnet_id in subnet_ids
+        ]
         network = (await context.request("GET", f"{BASE}/networks/{port['network_id']}"))["network"]
         return {**port, "network": network, "subnets": [response["subnet"] for response in subnets]}
 
@@ -384,7 +412,7 @@ class Port(NeutronResource):
         )
 
 
-async def group(context: ResourceContext, name: Any) -> str:
+async def resolve_security_group(context: ResourceContext, name: Any) -> str:
     """Resolve a security group's name or ID to its ID."""
     return await context.find(f"{BASE}/security-groups", "security_groups", name)
 
@@ -445,8 +473,17 @@ class SecurityGroup(NeutronResource):
             body = {key: value for key, value in entry.items() if value not in (None, "")}
             mode, remote_group = body.pop("remote_mode", None), body.get("remote_group_id")
             if mode == "remote_group_id":
-                body["remote_group_id"] = group_id if remote_group is None else await group(context, remote_group)
-            body = {"direction": "ingress", "ethertype": "IPv4", **body, "security_group_id": group_id}
+                body["remote_group_id"] = (
+                    group_id
+                    if remote_group is None
+                    else await resolve_security_group(context, remote_group)
+                )
+            body = {
+                "direction": "ingress",
+                "ethertype": "IPv4",
+                **body,
+                "security_group_id": group_id,
+            }
             if body not in created:  # A group cannot have duplicate rules.
                 await context.request("POST", path, {"security_group_rule": body})
             created.append(body)
@@ -463,17 +500,21 @@ class SecurityGroupRule(NeutronResource):
         "remote_group": Property(change=REPLACE, refers="security_group"),
     }
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the request body, resolving security group names to IDs."""
-        fields = await super().body(context, properties)
+        fields = await super().request_body(context, properties)
         fields["protocol"] = fields.get("protocol") or None
-        fields["security_group_id"] = await group(context, fields.pop("security_group"))
+        fields["security_group_id"] = await resolve_security_group(
+            context, fields.pop("security_group")
+        )
         if remote_group := fields.pop("remote_group", None):
-            fields["remote_group_id"] = await group(context, remote_group)
+            fields["remote_group_id"] = await resolve_security_group(context, remote_group)
         return fields
 
 
-KINDS = {
+RESOURCE_TYPES = {
     "OS::Neutron::Net": Net(),
     "OS::Neutron::ProviderNet": ProviderNet(),
     "OS::Neutron::Subnet": Subnet(),

@@ -54,7 +54,9 @@ class Flavor(RestResource):
 
     async def _projects(self, context: ResourceContext, values: Mapping[str, Any]) -> set[str]:
         names = values["tenants"] or ([] if values["is_public"] else [context.stack["project_id"]])
-        return {await context.find(PROJECTS, "projects", project, as_admin=True) for project in names}
+        return {
+            await context.find(PROJECTS, "projects", project, as_admin=True) for project in names
+        }
 
     async def _sync_access(self, context: ResourceContext, flavor_id: str) -> None:
         """Grant access to the requested projects and revoke earlier grants."""
@@ -124,7 +126,7 @@ class HostAggregate(RestResource):
         await super().remove(context)
 
 
-KINDS = {
+RESOURCE_TYPES = {
     "OS::Nova::Flavor": Flavor(),
     "OS::Nova::HostAggregate": HostAggregate(),
 }

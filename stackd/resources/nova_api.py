@@ -9,12 +9,16 @@ from stackd.resources.base import (
 )
 
 BASE = "/compute/v2.1"
-TAGGED, TYPED, RULED = "compute 2.26", "compute 2.2", "compute 2.64"
+TAGS_MICROVERSION, KEY_TYPE_MICROVERSION, GROUP_RULES_MICROVERSION = (
+    "compute 2.26",
+    "compute 2.2",
+    "compute 2.64",
+)
 # Supports interface tags, multiattach volumes, volume types and new user data on rebuild, but not
 # personality files.
 EXTENDED_MICROVERSION = "compute 2.67"
 
 
-async def flavor(context: ResourceContext, name: Any) -> str:
+async def resolve_flavor(context: ResourceContext, name: Any) -> str:
     """Return the ID of the flavor with the given ID or name."""
     return await context.find(f"{BASE}/flavors", "flavors", name)

@@ -13,7 +13,7 @@ from stackd.resources.identity import PROJECTS
 from stackd.resources.rest_resource import RestResource
 
 
-def limits(*names: str) -> dict[str, Property]:
+def limit_properties(*names: str) -> dict[str, Property]:
     """Return the property schemas for a project and the named limits."""
     limit = Property("integer", change=IN_PLACE, minimum=-1, description="-1 means unlimited")
     return {
@@ -38,7 +38,7 @@ class Quota(RestResource):
             raise TemplateFault("at least one limit is required", location)
         return validated
 
-    async def _limit(self, context: ResourceContext, project_id: str) -> None:
+    async def _set_limits(self, context: ResourceContext, project_id: str) -> None:
         """Reset the project's quotas, then set the requested limits."""
         path = f"{self.path}/{project_id}"
         with contextlib.suppress(NotFound):  # The project had no custom quotas.
@@ -49,14 +49,16 @@ class Quota(RestResource):
 
     async def create(self, context: ResourceContext) -> str:
         """Set the quotas and return the project's ID as the physical ID."""
-        project_id = await context.find(PROJECTS, "projects", context.properties["project"], as_admin=True)
-        await self._limit(context, project_id)
+        project_id = await context.find(
+            PROJECTS, "projects", context.properties["project"], as_admin=True
+        )
+        await self._set_limits(context, project_id)
         return project_id
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Reset the quotas and set the new limits."""
         del changed
-        await self._limit(context, context.id)
+        await self._set_limits(context, context.id)
 
     async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True, because quotas are reset immediately."""
@@ -68,7 +70,7 @@ class ServerQuota(Quota):
     """OS::Nova::Quota: a project's compute quotas."""
 
     path, singular = "/compute/v2.1/os-quota-sets", "quota_set"
-    properties: ClassVar = limits(
+    properties: ClassVar = limit_properties(
         *("cores", "instances", "key_pairs", "metadata_items", "ram"),
         *("server_groups", "server_group_members"),
     ) | not_implemented(
@@ -81,7 +83,7 @@ class VolumeQuota(Quota):
     """OS::Cinder::Quota: a project's block storage quotas."""
 
     path, singular = "/volume/v3/os-quota-sets", "quota_set"
-    properties: ClassVar = limits(
+    properties: ClassVar = limit_properties(
         "backup_gigabytes", "backups", "gigabytes", "snapshots", "volumes"
     )
 
@@ -90,13 +92,13 @@ class NetworkQuota(Quota):
     """OS::Neutron::Quota: a project's network quotas."""
 
     path, singular = "/network/v2.0/quotas", "quota"
-    properties: ClassVar = limits(
+    properties: ClassVar = limit_properties(
         *("floatingip", "network", "port", "router", "security_group", "security_group_rule"),
         *("subnet", "subnetpool"),
     ) | not_implemented("rbac_policy")
 
 
-KINDS = {
+RESOURCE_TYPES = {
     "OS::Cinder::Quota": VolumeQuota(),
     "OS::Neutron::Quota": NetworkQuota(),
     "OS::Nova::Quota": ServerQuota(),

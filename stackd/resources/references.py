@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from core.errors import Refused
-from stackd.resources.base import ID, Property, ResourceContext, ResourceType, is_empty
+from stackd.resources.base import ID_PATTERN, Property, ResourceContext, ResourceType, is_empty
 from stackd.resources.registry import is_same_type, resource_type_of
 from stackd.template.resolver import has_unknown
 
@@ -66,7 +66,7 @@ class _Resolver:
         return value
 
     async def _id_of(self, object_type: str, name: str) -> str:
-        if ID.fullmatch(name) and (name != "default" or object_type == "domain"):
+        if ID_PATTERN.fullmatch(name) and (name != "default" or object_type == "domain"):
             self.literal_ids.add(name)
             return name
         key = f"{object_type}:{name}"
@@ -101,7 +101,7 @@ async def record(context: ResourceContext, resource_type: ResourceType) -> None:
             context.data[RESOLVED] = resolved
 
 
-async def unchanged(
+async def equivalent_properties(
     context: ResourceContext, type_name: str, requested: Mapping[str, Any]
 ) -> dict[str, Any]:
     """Return the `requested` properties that differ from the stored only in spelling.
@@ -114,7 +114,9 @@ async def unchanged(
     Raises:
         Unavailable: A service that resolves names does not respond.
     """
-    if context.row["physical_id"] is None or not is_same_type(context.row["resolved_type"], type_name):
+    if context.row["physical_id"] is None or not is_same_type(
+        context.row["resolved_type"], type_name
+    ):
         return {}
     schemas = resource_type_of(type_name, context.row["name"]).properties
     spellings: dict[str, list[str]] = {}

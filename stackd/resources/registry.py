@@ -7,7 +7,7 @@ from functools import cache, partial
 from typing import Any, ClassVar
 
 from core.sql.rows import Row
-from stackd.db.stacks import CHECK, INTERRUPTED, UNTOUCHED
+from stackd.db.stacks import CHECK, DELETE_REJECTED, INTERRUPTED
 from stackd.fault import TemplateFault
 from stackd.resources import (
     alarm,
@@ -44,33 +44,33 @@ from stackd.resources.base import (
 )
 from stackd.resources.rest_resource import RestResource
 from stackd.restore import SNAPSHOT_KEY, is_pending
-from stackd.template.definition import CONSOLES, ResolvedTemplate
+from stackd.template.definition import CONSOLE_URLS, ResolvedTemplate
 from stackd.template.environment import is_template
 from stackd.template.functions import attributes_in
 from stackd.template.hot import did_you_mean, section
 from stackd.template.resolver import OMITTED, UNKNOWN, has_unknown
 
 RESOURCE_TYPES: Mapping[str, ResourceType] = {
-    **alarm.KINDS,
-    **amazon_compute.KINDS,
-    **amazon_network.KINDS,
-    **amazon_scaling.KINDS,
-    **amazon_stack.KINDS,
-    **amazon_user.KINDS,
-    **container.KINDS,
-    **deployment.KINDS,
-    **nova_admin.KINDS,
-    **heat.KINDS,
-    **identity.KINDS,
-    **nested.KINDS,
-    **resource_chain.KINDS,
-    **network.KINDS,
-    **quota.KINDS,
-    **router.KINDS,
-    **scaling.KINDS,
-    **server.KINDS,
-    **volume.KINDS,
-    **wait_conditions.KINDS,
+    **alarm.RESOURCE_TYPES,
+    **amazon_compute.RESOURCE_TYPES,
+    **amazon_network.RESOURCE_TYPES,
+    **amazon_scaling.RESOURCE_TYPES,
+    **amazon_stack.RESOURCE_TYPES,
+    **amazon_user.RESOURCE_TYPES,
+    **container.RESOURCE_TYPES,
+    **deployment.RESOURCE_TYPES,
+    **nova_admin.RESOURCE_TYPES,
+    **heat.RESOURCE_TYPES,
+    **identity.RESOURCE_TYPES,
+    **nested.RESOURCE_TYPES,
+    **resource_chain.RESOURCE_TYPES,
+    **network.RESOURCE_TYPES,
+    **quota.RESOURCE_TYPES,
+    **router.RESOURCE_TYPES,
+    **scaling.RESOURCE_TYPES,
+    **server.RESOURCE_TYPES,
+    **volume.RESOURCE_TYPES,
+    **wait_conditions.RESOURCE_TYPES,
 }
 
 
@@ -86,12 +86,15 @@ class External(ResourceType):
         """Verify that the external resource exists and return its ID."""
         physical_id = str(context.properties["id"])
         external_context = ResourceContext(
-            context.service, context.stack, {**context.row, "physical_id": physical_id}, context.properties
+            context.service,
+            context.stack,
+            {**context.row, "physical_id": physical_id},
+            context.properties,
         )
         await self._underlying_type(context).live_properties(external_context)
         return physical_id
 
-    async def act(self, context: ResourceContext, action: str) -> None:
+    async def start_action(self, context: ResourceContext, action: str) -> None:
         """Verify on a check action that the resource still exists."""
         if action == CHECK:
             await self.create(context)
@@ -100,7 +103,9 @@ class External(ResourceType):
         """Return the attributes as the underlying resource type reports them."""
         resource_type = self._underlying_type(context)
         defaults = {name: schema.default for name, schema in resource_type.properties.items()}
-        return await resource_type.get_attributes(ResourceContext(context.service, context.stack, context.row, defaults))
+        return await resource_type.get_attributes(
+            ResourceContext(context.service, context.stack, context.row, defaults)
+        )
 
 
 EXTERNAL_TYPE, EXTERNAL = "OS::external", External()
@@ -116,7 +121,9 @@ def check_external(target: str, row: Row) -> None:
         raise TemplateFault(text, kind="NotSupported")
 
 
-def properties_of(resolved: ResolvedTemplate, name: str) -> tuple[str, ResourceType, dict[str, Any]]:
+def resolve_resource(
+    resolved: ResolvedTemplate, name: str
+) -> tuple[str, ResourceType, dict[str, Any]]:
     """Return a resource's resolved type name, type and currently known properties.
 
     Both previews and updates call this.
@@ -147,10 +154,12 @@ def properties_of(resolved: ResolvedTemplate, name: str) -> tuple[str, ResourceT
             "servers that boot from an image and delete no volume on termination"
         )
         raise TemplateFault(text, f"{location}.deletion_policy")
-    if isinstance(resource_type, nested.Stack):
+    if isinstance(resource_type, nested.InlineStack):
         resource_type.check(validated, resolved.region)
-    if isinstance(resource_type, nested.Nested):  # A nested stack also changes when its sources do.
-        validated[nested.SOURCES] = resolved.sources
+    if isinstance(
+        resource_type, nested.NestedStack
+    ):  # A nested stack also changes when its sources do.
+        validated[nested.SOURCES] = resolved.sources_digest
         if referenced := resolved.nested_references.get(name):
             validated[nested.REFERENCED_MEMBERS] = sorted(referenced)
         if definition.metadata or definition.deletion_policy != "Delete":
@@ -164,7 +173,9 @@ def properties_of(resolved: ResolvedTemplate, name: str) -> tuple[str, ResourceT
             text = f"update_policy is not supported for {target}"
             raise TemplateFault(text, location, kind="NotSupported")
         policy = resolved.value(definition.update_policy, f"{location}.update_policy")
-        validated[nested.POLICY] = update_policy.checked_policy(policy, f"{location}.update_policy")
+        validated[nested.UPDATE_POLICY] = update_policy.validate_update_policy(
+            policy, f"{location}.update_policy"
+        )
     return target, resource_type, validated
 
 
@@ -190,13 +201,13 @@ def _resolved_properties(template: ResolvedTemplate, name: str) -> dict[str, Any
     return {key: value for key, value in resolved.items() if value is not OMITTED}
 
 
-def check(
+def validate_resources(
     resolved: ResolvedTemplate, warning_codes: Collection[str] = (), *, is_within: bool = False
 ) -> dict[str, str]:
     """Raise TemplateFault for invalid resource properties or unknown attributes.
 
-    Errors whose code is in `warning_codes` are returned by resource name instead, and those resources are
-    not checked further.
+    Errors whose code is in `warning_codes` are returned by resource name instead, and those
+    resources are not checked further.
 
     A nested stack's outputs may reference attributes that a template resource lacks. That template
     is often one of several for a type, and Heat creates such stacks.
@@ -204,7 +215,7 @@ def check(
     warnings = {}
     for name in resolved.resources:
         try:
-            properties_of(resolved, name)
+            resolve_resource(resolved, name)
         except TemplateFault as error:
             if error.code not in warning_codes:
                 raise
@@ -212,9 +223,10 @@ def check(
     outputs_in = cache(nested.outputs_in)  # Parse each file only once.
     for location, name, attribute in _attribute_references(resolved):
         is_output = location.startswith("outputs.")
-        if attribute == CONSOLES and not is_output:
+        if attribute == CONSOLE_URLS and not is_output:
             raise TemplateFault(
-                f"{CONSOLES} expire within minutes and can only be used in stack outputs", location
+                f"{CONSOLE_URLS} expire within minutes and can only be used in stack outputs",
+                location,
             )
         if name not in resolved.resources or name in warnings:
             continue
@@ -259,7 +271,7 @@ def _check_attribute(
 ) -> None:
     resource_type = resource_type_of(target, f"resources.{name}")
     available = {*resource_type.attributes, "show"}
-    if isinstance(resource_type, nested.File):
+    if isinstance(resource_type, nested.TemplateResource):
         available |= outputs_in(resolved.file(target))
     elif resource_type.any_attribute:
         return
@@ -283,13 +295,13 @@ def plan_update(
         return False, {}
     resource_type = resource_type_of(target, row["name"])
     in_effect = ignored_changes.still_in_effect(row, after)
-    changes = resource_type.change({**row["properties"], **in_effect, **live}, after)
-    if row["resolved_type"] != target and isinstance(resource_type, nested.File):
+    changes = resource_type.update_behaviours({**row["properties"], **in_effect, **live}, after)
+    if row["resolved_type"] != target and isinstance(resource_type, nested.TemplateResource):
         changes[nested.TEMPLATE_PATH] = IN_PLACE
     # Treat the restore as a change of the resource's source.
     if is_pending(restored, row) and SNAPSHOT_KEY in restored:
         changes = (
-            resource_type.change(
+            resource_type.update_behaviours(
                 after, {**after, restored[SNAPSHOT_KEY]["property"]: restored[SNAPSHOT_KEY]["id"]}
             )
             | changes
@@ -343,10 +355,10 @@ def is_broken(row: Row) -> bool:
     """
     if row["status"] != "FAILED" or row["action"] in {"UPDATE", "SUSPEND", "RESUME", "SNAPSHOT"}:
         return False
-    if row["action"] == "DELETE" and row["data"].get(UNTOUCHED):
+    if row["action"] == "DELETE" and row["data"].get(DELETE_REJECTED):
         return False
     is_stack = row["physical_id"] and isinstance(
-        resource_type_of(row["resolved_type"], row["name"]), nested.Nested
+        resource_type_of(row["resolved_type"], row["name"]), nested.NestedStack
     )
     was_interrupted = row["action"] == CHECK and row["reason"] == INTERRUPTED
     return not (is_stack or was_interrupted) or bool(row["data"].get("marked"))
@@ -359,7 +371,7 @@ def resource_type_of(name: str, location: str) -> ResourceType:
     if name == EXTERNAL_TYPE:
         return EXTERNAL
     if is_template(name):
-        return nested.FILE
+        return nested.TEMPLATE_RESOURCE
     unsupported.check(name, location)
     text = f"The Resource Type ({name}) could not be found.{did_you_mean(name, RESOURCE_TYPES)}"
     raise TemplateFault(text, location, kind="ResourceTypeNotFound")

@@ -26,21 +26,25 @@ class ResourceChain(ResourceGroup):
         "concurrent": Property("boolean", default=False, change=IN_PLACE),
     }
 
-    def resources(self, context: ResourceContext) -> dict[str, Any]:
+    def member_definitions(self, context: ResourceContext) -> dict[str, Any]:
         """Return the chain's resource definitions by index."""
         values, definitions = context.properties, dict[str, Any]()
         for number, type_name in enumerate(values["resources"]):
-            definitions[str(number)] = {"type": type_name, "properties": values["resource_properties"]}
+            definitions[str(number)] = {
+                "type": type_name,
+                "properties": values["resource_properties"],
+            }
             if number and not values["concurrent"]:
                 definitions[str(number)]["depends_on"] = str(number - 1)
         return definitions
 
-    def examples(self, context: ResourceContext) -> dict[str, Any]:
+    def sample_members(self, context: ResourceContext) -> dict[str, Any]:
         """Return one example member for each distinct type."""
         values = context.properties
         type_names = () if values["resources"] is UNKNOWN else values["resources"]
         first = {
-            str(type_name): (number, type_name) for number, type_name in reversed(list(enumerate(type_names)))
+            str(type_name): (number, type_name)
+            for number, type_name in reversed(list(enumerate(type_names)))
         }
         if len(first) * json_size(values["resource_properties"]) > RESULT_CHARS_MAX:
             return {}
@@ -50,4 +54,4 @@ class ResourceChain(ResourceGroup):
         }
 
 
-KINDS: dict[str, ResourceType] = {"OS::Heat::ResourceChain": ResourceChain()}
+RESOURCE_TYPES: dict[str, ResourceType] = {"OS::Heat::ResourceChain": ResourceChain()}

@@ -39,7 +39,7 @@ class RestResource(ResourceType):
     undeletable: ClassVar[frozenset[str]] = frozenset()
     method: ClassVar[str] = "PUT"  # HTTP method for updates.
     # Lowest API microversion that supports all of the properties.
-    version: ClassVar[str] = ""
+    microversion: ClassVar[str] = ""
     # Heat attribute name -> API field name, where they differ.
     attribute_fields: ClassVar[Mapping[str, str]] = {}
 
@@ -48,7 +48,7 @@ class RestResource(ResourceType):
     ) -> Any:
         """Call the backing service with the required rights and microversion."""
         return await context.request(
-            method, target, body, version=self.version, as_admin=self.admin_only
+            method, target, body, version=self.microversion, as_admin=self.admin_only
         )
 
     async def set_extra_specs(
@@ -62,7 +62,9 @@ class RestResource(ResourceType):
             body = {"extra_specs": {name: str(value) for name, value in specs.items()}}
             await self.request(context, "POST", path, body)
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Convert properties to request body fields."""
         del context
         return {
@@ -73,7 +75,7 @@ class RestResource(ResourceType):
 
     async def create(self, context: ResourceContext) -> str:
         """Create the resource with a POST and return its ID."""
-        body = await self.body(context, context.properties)
+        body = await self.request_body(context, context.properties)
         if "name" in self.properties:
             body.setdefault("name", context.generated_name())
         response = await self.request(context, "POST", self.path, {self.singular: body})
@@ -81,14 +83,14 @@ class RestResource(ResourceType):
 
     async def adopt(self, context: ResourceContext) -> str:
         """Adopt the resource if the stack's project can see it and it is healthy."""
-        await self.check(context)
+        await self.check_health(context)
         return context.id
 
     async def show(self, context: ResourceContext) -> dict[str, Any]:
         """Fetch the resource from its service. Raises NotFound."""
-        document: dict[str, Any] = (await self.request(context, "GET", f"{self.path}/{context.id}"))[
-            self.singular
-        ]
+        document: dict[str, Any] = (
+            await self.request(context, "GET", f"{self.path}/{context.id}")
+        )[self.singular]
         return document
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
@@ -117,12 +119,17 @@ class RestResource(ResourceType):
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Send the changed properties to the service."""
-        if body := await self.body(context, changed):
-            await self.request(context, self.method, f"{self.path}/{context.id}", {self.singular: body})
+        if body := await self.request_body(context, changed):
+            await self.request(
+                context, self.method, f"{self.path}/{context.id}", {self.singular: body}
+            )
 
     async def remove(self, context: ResourceContext) -> None:
         """Delete the resource. Raises Conflict while another operation is in progress."""
-        if self.undeletable and (status := (await self.show(context))["status"]) in self.undeletable:
+        if (
+            self.undeletable
+            and (status := (await self.show(context))["status"]) in self.undeletable
+        ):
             raise Conflict("Busy", f"the resource is in status {status}")
         await self.request(context, "DELETE", f"{self.path}/{context.id}")
 
@@ -134,12 +141,12 @@ class RestResource(ResourceType):
             return True
         return False
 
-    async def act(self, context: ResourceContext, action: str) -> None:
+    async def start_action(self, context: ResourceContext, action: str) -> None:
         """Verify on a check action that the resource exists and has not failed."""
         if action == CHECK:
-            await self.check(context)
+            await self.check_health(context)
 
-    async def check(self, context: ResourceContext) -> None:
+    async def check_health(self, context: ResourceContext) -> None:
         """Raise Refused if the resource is missing or has failed."""
         current = await self.show(context)
         if self.failed and current["status"] in self.failed:
@@ -162,5 +169,7 @@ class RestResource(ResourceType):
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the service's fields as attributes, with all of them under `show`."""
         current = await self.show(context)
-        renamed = {name: current.get(field_name) for name, field_name in self.attribute_fields.items()}
+        renamed = {
+            name: current.get(field_name) for name, field_name in self.attribute_fields.items()
+        }
         return {**current, **renamed, "show": current}

@@ -22,9 +22,9 @@ from stackd.resources.network import (
     COMMON_PROPERTIES,
     FIXED_ZONE_HINTS,
     NUMBER,
+    PROJECT_AND_ZONE_PROPERTIES,
     ROUTE,
     TEXT,
-    ZONED,
     NeutronResource,
 )
 from stackd.resources.rest_resource import service_attributes
@@ -49,7 +49,7 @@ class Router(NeutronResource):
         **COMMON_PROPERTIES,
         "name": TEXT,
         "external_gateway_info": Property("map", change=IN_PLACE, parts=GATEWAY),
-        **ZONED,
+        **PROJECT_AND_ZONE_PROPERTIES,
         **FIXED_ZONE_HINTS,
         **not_implemented("l3_agent_id", "l3_agent_ids"),
         "admin_state_up": Property("boolean", default=True, change=IN_PLACE),
@@ -57,15 +57,17 @@ class Router(NeutronResource):
         "ha": Property("boolean", change=REPLACE),
     }
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the request body, resolving gateway network and subnet names to IDs."""
-        body = await super().body(context, properties)
+        body = await super().request_body(context, properties)
         gateway = dict(body.get("external_gateway_info") or {})
         if network := gateway.pop("network", None) or gateway.pop("network_id", None):
-            gateway["network_id"] = await self.network(context, network)
+            gateway["network_id"] = await self.resolve_network(context, network)
             if addresses := gateway.get("external_fixed_ips"):
                 gateway["external_fixed_ips"] = [
-                    await self.address(context, fixed_ip) for fixed_ip in addresses
+                    await self.resolve_fixed_ip(context, fixed_ip) for fixed_ip in addresses
                 ]
             body["external_gateway_info"] = {
                 name: value for name, value in gateway.items() if value not in (None, [])
@@ -97,7 +99,7 @@ class RouterInterface(NeutronResource):
             interface = {"port_id": await context.find(f"{BASE}/ports", "ports", port)}
         else:
             interface = {
-                "subnet_id": await self.subnet(
+                "subnet_id": await self.resolve_subnet(
                     context, properties["subnet"] or properties["subnet_id"]
                 )
             }
@@ -111,7 +113,7 @@ class RouterInterface(NeutronResource):
             path = f"{BASE}/routers/{context.data['router']}/remove_router_interface"
             await context.request("PUT", path, context.data["leg"])
 
-    async def check(self, context: ResourceContext) -> None:
+    async def check_health(self, context: ResourceContext) -> None:
         """Raise NotFound if the router lacks the interface."""
         (name, value), router = next(iter(context.data["leg"].items())), context.data["router"]
         router_ports = (await context.request("GET", f"{BASE}/ports?device_id={router}"))["ports"]
@@ -123,7 +125,7 @@ class RouterInterface(NeutronResource):
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the interface is missing."""
-        await self.check(context)
+        await self.check_health(context)
         return {}
 
     async def is_deleted(self, context: ResourceContext) -> bool:
@@ -162,11 +164,13 @@ class ExtraRouteSet(NeutronResource):
         """Remove the routes that the template dropped and add the new ones."""
         del changed
         before, after = context.data["routes"], context.properties["routes"]
-        await self._change_routes(context, "remove", [route for route in before if route not in after])
+        await self._change_routes(
+            context, "remove", [route for route in before if route not in after]
+        )
         await self._change_routes(context, "add", [route for route in after if route not in before])
         context.data["routes"] = after
 
-    async def check(self, context: ResourceContext) -> None:
+    async def check_health(self, context: ResourceContext) -> None:
         """Raise NotFound if the router lacks any of the routes."""
         live_routes = (await self.show(context))["routes"]
         for route in context.data["routes"]:
@@ -175,7 +179,7 @@ class ExtraRouteSet(NeutronResource):
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if a route is missing."""
-        await self.check(context)
+        await self.check_health(context)
         return {}
 
     async def remove(self, context: ResourceContext) -> None:
@@ -217,13 +221,15 @@ class RouterGateway(NeutronResource):
         """Set the router's external gateway."""
         properties = context.properties
         router = await context.find(f"{BASE}/routers", "routers", properties["router_id"])
-        network_id = await self.network(context, properties["network"] or properties["network_id"])
+        network_id = await self.resolve_network(
+            context, properties["network"] or properties["network_id"]
+        )
         body = {"router": {"external_gateway_info": {"network_id": network_id}}}
         await context.request("PUT", f"{self.path}/{router}", body)
         context.data |= {"router": router, "network": network_id}
         return f"{router}:{network_id}"
 
-    async def _has(self, context: ResourceContext) -> bool:
+    async def _has_gateway(self, context: ResourceContext) -> bool:
         router = (await context.request("GET", f"{self.path}/{context.data['router']}"))["router"]
         return bool(
             (router["external_gateway_info"] or {}).get("network_id") == context.data["network"]
@@ -231,18 +237,18 @@ class RouterGateway(NeutronResource):
 
     async def remove(self, context: ResourceContext) -> None:
         """Clear the gateway if it still uses this resource's network."""
-        if await self._has(context):
+        if await self._has_gateway(context):
             body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
             await context.request("PUT", f"{self.path}/{context.data['router']}", body)
 
-    async def check(self, context: ResourceContext) -> None:
+    async def check_health(self, context: ResourceContext) -> None:
         """Raise NotFound if the router has a different gateway or none."""
-        if not await self._has(context):
+        if not await self._has_gateway(context):
             raise NotFound("NotFound", "the router has a different external gateway or none")
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the gateway is missing."""
-        await self.check(context)
+        await self.check_health(context)
         return {}
 
     async def is_deleted(self, context: ResourceContext) -> bool:
@@ -285,13 +291,15 @@ class FloatingIP(NeutronResource):
         "dns_domain": Property(change=UNSUPPORTED),
     }
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the request body, resolving network and subnet names to IDs."""
-        body = await super().body(context, properties)
+        body = await super().request_body(context, properties)
         if network := body.pop("floating_network", None) or body.pop("floating_network_id", None):
-            body["floating_network_id"] = await self.network(context, network)
+            body["floating_network_id"] = await self.resolve_network(context, network)
         if subnet := body.pop("floating_subnet", None):
-            body["subnet_id"] = await self.subnet(context, subnet)
+            body["subnet_id"] = await self.resolve_subnet(context, subnet)
         return body
 
 
@@ -318,19 +326,21 @@ class FloatingIPAssociation(NeutronResource):
         await context.request("PUT", f"{self.path}/{context.properties['floatingip_id']}", body)
         return str(context.properties["floatingip_id"])
 
-    def port(self, context: ResourceContext) -> Any:
+    def target_port_id(self, context: ResourceContext) -> Any:
         """Return the ID of the target port."""
         return context.properties["port_id"]
 
     async def remove(self, context: ResourceContext) -> None:
         """Disassociate the floating IP if it still maps to the target port."""
         floating_ip = await self.show(context)
-        if floating_ip["port_id"] == self.port(context):
-            await context.request("PUT", f"{self.path}/{context.id}", {"floatingip": {"port_id": None}})
+        if floating_ip["port_id"] == self.target_port_id(context):
+            await context.request(
+                "PUT", f"{self.path}/{context.id}", {"floatingip": {"port_id": None}}
+            )
 
-    async def check(self, context: ResourceContext) -> None:
+    async def check_health(self, context: ResourceContext) -> None:
         """Raise NotFound if the floating IP no longer maps to the target port."""
-        if (await self.show(context))["port_id"] != self.port(context):
+        if (await self.show(context))["port_id"] != self.target_port_id(context):
             raise NotFound("NotFound", "the floating IP is no longer associated with the port")
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
@@ -357,10 +367,12 @@ class PortForward(NeutronResource):
         "protocol": Property(required=True, allowed=("tcp", "udp"), change=IN_PLACE),
     }
 
-    def _top(self, context: ResourceContext) -> str:
+    def _collection_path(self, context: ResourceContext) -> str:
         return f"{self.path}/{context.data['address']}/port_forwardings"
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the full request body. The internal port number defaults to the external one."""
         port = await context.find(f"{BASE}/ports", "ports", properties["internal_port"])
         copied_names = ("internal_ip_address", "external_port", "protocol")
@@ -372,12 +384,18 @@ class PortForward(NeutronResource):
         """Create the port forwarding under its floating IP."""
         context.data["address"] = quote(context.properties["floating_ip"], safe="")
         response = await context.request(
-            "POST", self._top(context), await self.body(context, context.properties)
+            "POST",
+            self._collection_path(context),
+            await self.request_body(context, context.properties),
         )
         return str(response[self.singular]["id"])
 
     async def show(self, context: ResourceContext) -> dict[str, Any]:
-        return dict((await context.request("GET", f"{self._top(context)}/{context.id}"))[self.singular])
+        return dict(
+            (await context.request("GET", f"{self._collection_path(context)}/{context.id}"))[
+                self.singular
+            ]
+        )
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the port forwarding is missing."""
@@ -388,11 +406,13 @@ class PortForward(NeutronResource):
         """Send all properties again, regardless of which ones changed."""
         del changed
         await context.request(
-            "PUT", f"{self._top(context)}/{context.id}", await self.body(context, context.properties)
+            "PUT",
+            f"{self._collection_path(context)}/{context.id}",
+            await self.request_body(context, context.properties),
         )
 
     async def remove(self, context: ResourceContext) -> None:
-        await context.request("DELETE", f"{self._top(context)}/{context.id}")
+        await context.request("DELETE", f"{self._collection_path(context)}/{context.id}")
 
 
 class ServerFloatingIP(FloatingIP):
@@ -403,13 +423,15 @@ class ServerFloatingIP(FloatingIP):
     attribute_fields: ClassVar = {"ip": "floating_ip_address", "pool": "floating_network_id"}
     attributes: ClassVar = {"ip": "the address", "pool": "its network"}
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the request body.
 
         `pool` names an external network and defaults to the first one in the cloud.
         """
         pool = properties["pool"] or await external_network(context)
-        return {"floating_network_id": await self.network(context, pool)}
+        return {"floating_network_id": await self.resolve_network(context, pool)}
 
 
 class ServerFloatingIPAssociation(FloatingIPAssociation):
@@ -436,12 +458,12 @@ class ServerFloatingIPAssociation(FloatingIPAssociation):
         context.data["port"] = port
         return floating_ip_id
 
-    def port(self, context: ResourceContext) -> Any:
+    def target_port_id(self, context: ResourceContext) -> Any:
         """Return the ID of the port chosen at creation."""
         return context.data.get("port")
 
 
-KINDS = {
+RESOURCE_TYPES = {
     "OS::Neutron::ExtraRoute": ExtraRoute(),
     "OS::Neutron::FloatingIPPortForward": PortForward(),
     "OS::Neutron::ExtraRouteSet": ExtraRouteSet(),

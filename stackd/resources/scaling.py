@@ -18,8 +18,8 @@ from stackd import abandon_adopt, restore
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
-from stackd.resources.nested import GROUP_MAX, ResourceGroup
-from stackd.resources.update_policy import BATCHES, ROLLING
+from stackd.resources.nested import GROUP_SIZE_MAX, ResourceGroup
+from stackd.resources.update_policy import BATCH_SCHEMA, ROLLING
 from stackd.resources.wait_conditions import Handle
 from stackd.template.resolver import UNKNOWN
 
@@ -39,7 +39,7 @@ class AutoScalingGroup(ResourceGroup):
         "max_size": Property("integer", required=True, change=IN_PLACE),
         "desired_capacity": Property("integer", change=IN_PLACE),
         "cooldown": Property("integer", default=0, change=IN_PLACE),
-        "rolling_updates": BATCHES,
+        "rolling_updates": BATCH_SCHEMA,
     }
     attributes: ClassVar = {
         "current_size": "",
@@ -55,10 +55,10 @@ class AutoScalingGroup(ResourceGroup):
         minimum, maximum = validated["min_size"], validated["max_size"]
         if UNKNOWN in (minimum, maximum, validated["desired_capacity"]):
             return validated
-        if not 0 <= minimum <= maximum <= GROUP_MAX:
+        if not 0 <= minimum <= maximum <= GROUP_SIZE_MAX:
             raise TemplateFault(
                 "MinSize can not be greater than MaxSize, and MaxSize can not be greater than "
-                f"{GROUP_MAX}",
+                f"{GROUP_SIZE_MAX}",
                 location,
             )
         desired_capacity = validated["desired_capacity"]
@@ -72,23 +72,27 @@ class AutoScalingGroup(ResourceGroup):
         desired_size = context.data.get("size", properties["desired_capacity"])
         return int(max(properties["min_size"], min(properties["max_size"], desired_size or 0)))
 
-    def policy(self, context: ResourceContext) -> Mapping[str, Any]:
+    def update_policy(self, context: ResourceContext) -> Mapping[str, Any]:
         """Return the update policy, giving priority to the `rolling_updates` property."""
         rolling_updates = context.properties.get("rolling_updates")
-        return super().policy(context) if rolling_updates is None else {ROLLING: rolling_updates}
+        return (
+            super().update_policy(context)
+            if rolling_updates is None
+            else {ROLLING: rolling_updates}
+        )
 
-    def members(self, context: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
+    def member_spec(self, context: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
         """Describe the members as a ResourceGroup does. The oldest members are removed last."""
         definition = context.data.get(MEMBER_DEFINITION) or context.properties["resource"]
         return self.size(context), definition, "%index%", set()
 
-    def resources(self, context: ResourceContext) -> dict[str, Any]:
+    def member_definitions(self, context: ResourceContext) -> dict[str, Any]:
         """Return the member definitions by name. Pinned members keep their definition."""
         pinned = context.data.get(PINNED, {})
-        members = super().resources(context)
+        members = super().member_definitions(context)
         return {name: pinned.get(name, definition) for name, definition in members.items()}
 
-    async def plan(self, context: ResourceContext) -> None:
+    async def plan_nested_update(self, context: ResourceContext) -> None:
         """Plan the members, reverting to the previous size if the last resize failed."""
         before = context.data.pop("before", None)
         if context.row["status"] == stacks.FAILED and before is not None:
@@ -96,7 +100,7 @@ class AutoScalingGroup(ResourceGroup):
         if pinned := context.data.get(PINNED):
             names = {row["name"] for row in await self.member_rows(context)}
             context.data[PINNED] = {name: pinned[name] for name in pinned.keys() & names}
-        await super().plan(context)
+        await super().plan_nested_update(context)
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the group's attributes, including `current_size`."""
@@ -134,7 +138,7 @@ class ScalingPolicy(Handle):
 
     async def apply_signal(self, db: Connection, context: ResourceContext) -> None:
         """Resize the group, unless it is in its cooldown period."""
-        row, stack = await _group(db, context)
+        row, stack = await _load_group(db, context)
         service, properties = context.service, context.properties
         since_s = (service.now_us() - row["data"].get("scaled_us", 0)) / 1e6
         if since_s < max(properties["cooldown"] or 0, row["properties"]["cooldown"] or 0):
@@ -161,12 +165,12 @@ class ScalingPolicy(Handle):
             changes |= {"reason": f"{row['name']} is scaled", "started_us": service.now_us()}
             # On failure, roll back to this definition, not an older one.
             changes["previous_definition"] = stack["definition"]
-            await stacks.change(db, service, stack, **changes)
+            await stacks.update_stack(db, service, stack, **changes)
             if stack["owner_id"] is None:
                 break
             nested_id, stack = stack["id"], await stacks.get(db, stack["owner_id"])
             _check_scalable(stack)
-            resource_rows = await stacks.resources_of(db, stack["id"])
+            resource_rows = await stacks.list_resources(db, stack["id"])
             for resource_row in resource_rows:
                 if resource_row["physical_id"] == nested_id:
                     updating = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
@@ -174,7 +178,7 @@ class ScalingPolicy(Handle):
         await stacks.enqueue(db, service, stack)
 
 
-async def _group(db: Connection, context: ResourceContext) -> tuple[Row, Row]:
+async def _load_group(db: Connection, context: ResourceContext) -> tuple[Row, Row]:
     """Return the rows of the group that a policy scales and of its idle stack.
 
     Raises:
@@ -240,7 +244,7 @@ def adjusted_size(size: int, policy: Mapping[str, Any]) -> int:
 
 
 GROUP = AutoScalingGroup()
-KINDS: dict[str, ResourceType] = {
+RESOURCE_TYPES: dict[str, ResourceType] = {
     "OS::Heat::AutoScalingGroup": GROUP,
     "OS::Heat::ScalingPolicy": ScalingPolicy(),
 }

@@ -26,7 +26,7 @@ from stackd.resources.base import (
     not_implemented,
 )
 from stackd.resources.key_pair import KeyPair
-from stackd.resources.nova_api import BASE, EXTENDED_MICROVERSION, TAGGED, flavor
+from stackd.resources.nova_api import BASE, EXTENDED_MICROVERSION, TAGS_MICROVERSION, resolve_flavor
 from stackd.resources.rest_resource import RestResource
 from stackd.resources.server_disks import block_device_mappings
 from stackd.resources.server_group import ServerGroup
@@ -38,25 +38,25 @@ from stackd.resources.server_interfaces import (
     sync_interfaces,
 )
 from stackd.resources.server_properties import (
-    AGENT,
     CFNTOOLS,
     DISK,
-    IGNORED,
     INTERFACE,
-    OLD_DISK,
+    LEGACY_DISK,
+    POLICY_IGNORE,
+    POLICY_REPLACE,
     RAW,
     REBUILD,
     REBUILD_PRESERVE_EPHEMERAL,
-    REPLACED,
     RESIZE,
+    SOFTWARE_CONFIG,
     TRANSPORTS,
-    allocated,
+    allocate_network_of,
     as_strings,
-    encoded,
-    is_fixed,
+    base64_text,
+    has_create_only_setting,
     is_port,
 )
-from stackd.resources.volume import IMAGES, image, is_shared
+from stackd.resources.volume import IMAGES, is_multiattach, resolve_image
 from stackd.template import user_data
 from stackd.template.resolver import UNKNOWN
 
@@ -67,29 +67,31 @@ class Server(RestResource):
     """OS::Nova::Server."""
 
     path, singular = f"{BASE}/servers", "server"
-    reapplied = ("networks",)
+    reapplied_properties = ("networks",)
     busy, failed = frozenset({"BUILD", "REBUILD", "RESIZE", "REBOOT"}), frozenset({"ERROR"})
     properties: ClassVar = {
         "name": Property(change=IN_PLACE),
         "image": Property(change=IN_PLACE, refers="image"),
         "image_update_policy": Property(
             default=REBUILD,
-            allowed=(REBUILD, REPLACED, REBUILD_PRESERVE_EPHEMERAL),
+            allowed=(REBUILD, POLICY_REPLACE, REBUILD_PRESERVE_EPHEMERAL),
             change=IN_PLACE,
         ),
         "flavor": Property(required=True, change=IN_PLACE, refers="flavor"),
         "flavor_update_policy": Property(
-            default=RESIZE, allowed=(RESIZE, REPLACED), change=IN_PLACE
+            default=RESIZE, allowed=(RESIZE, POLICY_REPLACE), change=IN_PLACE
         ),
         "key_name": Property(change=REPLACE),
         "networks": Property("list", change=IN_PLACE, parts=INTERFACE),
         "security_groups": Property("list", default=[], change=REPLACE, refers="security_group"),
         "user_data": Property(default="", change=IN_PLACE),
         "user_data_format": Property(
-            default=CFNTOOLS, allowed=(CFNTOOLS, RAW, AGENT), change=REPLACE
+            default=CFNTOOLS, allowed=(CFNTOOLS, RAW, SOFTWARE_CONFIG), change=REPLACE
         ),
         "user_data_update_policy": Property(
-            default=REPLACED, allowed=(REPLACED, IGNORED, REBUILD), change=IN_PLACE
+            default=POLICY_REPLACE,
+            allowed=(POLICY_REPLACE, POLICY_IGNORE, REBUILD),
+            change=IN_PLACE,
         ),
         "software_config_transport": Property(
             default=TRANSPORTS[0],
@@ -99,7 +101,7 @@ class Server(RestResource):
         ),
         "metadata": Property("map", change=IN_PLACE),
         "availability_zone": Property(change=REPLACE),
-        "block_device_mapping": Property("list", parts=OLD_DISK, change=REPLACE),
+        "block_device_mapping": Property("list", parts=LEGACY_DISK, change=REPLACE),
         "block_device_mapping_v2": Property("list", parts=DISK, change=REPLACE),
         "scheduler_hints": Property("map", change=REPLACE),
         "config_drive": Property("boolean", change=REPLACE),
@@ -131,7 +133,7 @@ class Server(RestResource):
         networks = validated["networks"] if isinstance(validated["networks"], list) else []
         known_networks = [entry for entry in networks if entry is not UNKNOWN]
         if (
-            allocated(known_networks)
+            allocate_network_of(known_networks)
             and sum(bool(part) for entry in known_networks for part in entry.values()) > 1
         ):
             raise TemplateFault(
@@ -147,22 +149,24 @@ class Server(RestResource):
             raise TemplateFault(text, location, kind="ResourcePropertyConflict")
         return validated
 
-    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+    def update_behaviours(
+        self, before: Mapping[str, Any], after: Mapping[str, Any]
+    ) -> dict[str, str]:
         """Return the update behaviour of each changed property.
 
         The image and flavor change in place unless their update policy is REPLACE.
         """
-        changes = super().change(before, after)
+        changes = super().update_behaviours(before, after)
         if not before.get("image") and not after.get("image"):
             changes.pop("image", None)
         can_rebuild = before.get("image") and after.get("image")
         for name in changes.keys() & {"image", "flavor", "user_data"}:
             policy = after[f"{name}_update_policy"]
-            if policy == REPLACED:
+            if policy == POLICY_REPLACE:
                 changes[name] = REPLACE
             elif policy in {REBUILD, REBUILD_PRESERVE_EPHEMERAL} and not can_rebuild:
                 changes[name] = UNSUPPORTED
-        if "networks" in changes and is_fixed(before["networks"], after["networks"]):
+        if "networks" in changes and has_create_only_setting(before["networks"], after["networks"]):
             changes["networks"] = UNSUPPORTED
         return changes
 
@@ -171,12 +175,12 @@ class Server(RestResource):
     ) -> dict[str, Any]:
         """Undo an in-place change in place, even if the restored update policy is REPLACE."""
         policies = (f"{name}_update_policy" for name in ("image", "flavor", "user_data"))
-        replacing = [policy for policy in policies if restored[policy] == REPLACED]
-        return {**restored, **{policy: current.get(policy, REPLACED) for policy in replacing}}
+        replacing = [policy for policy in policies if restored[policy] == POLICY_REPLACE]
+        return {**restored, **{policy: current.get(policy, POLICY_REPLACE) for policy in replacing}}
 
-    def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
+    def ignored_properties(self, after: Mapping[str, Any]) -> Collection[str]:
         """Return `user_data` if its update policy is IGNORE."""
-        return ("user_data",) if after["user_data_update_policy"] == IGNORED else ()
+        return ("user_data",) if after["user_data_update_policy"] == POLICY_IGNORE else ()
 
     def supports_snapshot(self, properties: Mapping[str, Any]) -> bool:
         """Return True if an image can capture the server.
@@ -200,13 +204,13 @@ class Server(RestResource):
         networks = properties["networks"] or ()
         body: dict[str, Any] = {
             "name": properties["name"] or context.generated_name(),
-            "flavorRef": await flavor(context, properties["flavor"]),
-            "networks": allocated(networks)
+            "flavorRef": await resolve_flavor(context, properties["flavor"]),
+            "networks": allocate_network_of(networks)
             or [await network_request(context, entry) for entry in networks],
             "metadata": as_strings(properties["metadata"]),
         }
         if properties["image"]:
-            body["imageRef"] = await image(context, properties["image"])
+            body["imageRef"] = await resolve_image(context, properties["image"])
         for name in ("key_name", "availability_zone", "config_drive"):
             # Templates often use an empty string as the default.
             if properties[name] not in {None, ""}:
@@ -220,13 +224,13 @@ class Server(RestResource):
             ]
         if disks := await block_device_mappings(context):
             body["block_device_mapping_v2"] = disks
-        if properties["user_data_format"] == AGENT:
-            context.data["secret"] = wait_conditions.secret(context)
+        if properties["user_data_format"] == SOFTWARE_CONFIG:
+            context.data["secret"] = wait_conditions.new_secret(context)
         if text := await self._encoded_user_data(context):
             body["user_data"] = text
         if files := properties["personality"]:
             body["personality"] = [
-                {"path": path, "contents": encoded(contents)}
+                {"path": path, "contents": base64_text(contents)}
                 for path, contents in as_strings(files).items()
             ]
         request: dict[str, Any] = {"server": body}
@@ -234,23 +238,29 @@ class Server(RestResource):
             request["os:scheduler_hints"] = properties["scheduler_hints"]
         server_id = await launch(context, request)
         if properties["tags"]:
-            await self._tag(context, server_id, properties["tags"])
+            await self._set_tags(context, server_id, properties["tags"])
         return server_id
 
     async def _encoded_user_data(self, context: ResourceContext) -> str:
         """Return the user data in its configured format, encoded as base64."""
         properties = context.properties
         text = (
-            await self._user_data(context, properties["user_data"]) if properties["user_data"] else ""
+            await self._user_data(context, properties["user_data"])
+            if properties["user_data"]
+            else ""
         )
         if properties["user_data_format"] == CFNTOOLS:
             text = user_data.as_script(text, context.row["metadata"])
-        elif properties["user_data_format"] == AGENT:
+        elif properties["user_data_format"] == SOFTWARE_CONFIG:
             text = user_data.with_agent(text, wait_conditions.url(context))
-        return encoded(text)
+        return base64_text(text)
 
-    async def _tag(self, context: ResourceContext, server_id: str, tags: Sequence[str]) -> None:
-        await context.request("PUT", f"{self.path}/{server_id}/tags", {"tags": tags}, version=TAGGED)
+    async def _set_tags(
+        self, context: ResourceContext, server_id: str, tags: Sequence[str]
+    ) -> None:
+        await context.request(
+            "PUT", f"{self.path}/{server_id}/tags", {"tags": tags}, version=TAGS_MICROVERSION
+        )
 
     async def is_deleted(self, context: ResourceContext) -> bool:
         """Return True once the server is deleted, and then delete its implicit ports."""
@@ -261,9 +271,7 @@ class Server(RestResource):
 
     async def _user_data(self, context: ResourceContext, value: str) -> str:
         """Return the software config with ID `value`, or else `value` itself."""
-        path = (
-            f"/orchestration/v1/{context.stack['project_id']}/software_configs/{quote(value, safe='')}"
-        )
+        path = f"/orchestration/v1/{context.stack['project_id']}/software_configs/{quote(value, safe='')}"
         if len(value) != 36 or " " in value:
             return value
         try:
@@ -277,12 +285,17 @@ class Server(RestResource):
         A port belongs to one server at a time. A failed server releases its ports only when it is
         deleted.
         """
-        template_ports = {entry.get("port") for entry in context.properties["networks"] or ()} - {None}
+        template_ports = {entry.get("port") for entry in context.properties["networks"] or ()} - {
+            None
+        }
         if not template_ports:
             return True
         if (await self.show(context))["status"] in self.failed:
             policy = context.row["deletion_policy"]
-            if policy != "Delete" and (context.row["action"], context.row["status"]) != (CREATE, FAILED):
+            if policy != "Delete" and (context.row["action"], context.row["status"]) != (
+                CREATE,
+                FAILED,
+            ):
                 text = (
                     "the failed server still holds its ports and its deletion policy is "
                     f"{policy}; repair or delete the server manually"
@@ -309,7 +322,9 @@ class Server(RestResource):
         """
         server = await self.show(context)
         if server["status"] == "VERIFY_RESIZE":
-            await context.request("POST", f"{self.path}/{context.id}/action", {"confirmResize": None})
+            await context.request(
+                "POST", f"{self.path}/{context.id}/action", {"confirmResize": None}
+            )
             return False
         flavor_id = context.data.get("flavor", server["flavor"]["id"])
         if (
@@ -339,17 +354,17 @@ class Server(RestResource):
             body = {"metadata": as_strings(changed["metadata"])}
             await context.request("PUT", f"{self.path}/{context.id}/metadata", body)
         if "tags" in changed:
-            await self._tag(context, context.id, changed["tags"] or [])
+            await self._set_tags(context, context.id, changed["tags"] or [])
         if "networks" in changed:
             networks = changed["networks"] or ()
-            await plan_interfaces(context, () if allocated(networks) else networks)
+            await plan_interfaces(context, () if allocate_network_of(networks) else networks)
         context.data.pop("flavor", None)
         context.data["password"] = bool(changed.get("admin_pass"))
         properties, rebuild = context.properties, dict[str, Any]()
         if "user_data" in changed and properties["user_data_update_policy"] == REBUILD:
             rebuild["user_data"] = await self._encoded_user_data(context) or None
         if rebuild or "image" in changed:
-            rebuild["imageRef"] = await image(context, properties["image"])
+            rebuild["imageRef"] = await resolve_image(context, properties["image"])
             if properties["image_update_policy"] == REBUILD_PRESERVE_EPHEMERAL:
                 rebuild["preserve_ephemeral"] = True
             path, version = (
@@ -358,19 +373,22 @@ class Server(RestResource):
             )
             await context.request("POST", path, {"rebuild": rebuild}, version=version)
         if "flavor" in changed:
-            flavor_id = await flavor(context, changed["flavor"])
+            flavor_id = await resolve_flavor(context, changed["flavor"])
             if rebuild:
                 context.data["flavor"] = flavor_id
             else:
                 await self._resize(context, flavor_id)
 
-    async def read(self, db: Connection, context: ResourceContext) -> dict[str, Any]:
+    async def guest_document(self, db: Connection, context: ResourceContext) -> dict[str, Any]:
         """Return the metadata and deployments for the guest agent.
 
         See `stackd.resources.deployment`.
         """
         table = software_deployments.TABLE
-        conditions = (table.c.server_id == context.id, table.c.project_id == context.stack["project_id"])
+        conditions = (
+            table.c.server_id == context.id,
+            table.c.project_id == context.stack["project_id"],
+        )
         deployment_rows = await rows.fetch_all(
             db, sa.select(table).where(*conditions).order_by(table.c.created_us)
         )
@@ -379,14 +397,14 @@ class Server(RestResource):
             "deployments": await software_deployments.agent_configs(db, deployment_rows),
         }
 
-    async def act(self, context: ResourceContext, action: str) -> None:
+    async def start_action(self, context: ResourceContext, action: str) -> None:
         """Start a check, snapshot, suspend or resume, unless it is unnecessary.
 
         Raises:
             Unavailable: The server has a task in progress, possibly from a cancelled action.
         """
         if action == CHECK:
-            await self.check(context)
+            await self.check_health(context)
             return
         server = await self.show(context)
         if task_state := server["OS-EXT-STS:task_state"]:
@@ -394,7 +412,9 @@ class Server(RestResource):
         if action == SNAPSHOT:
             await self._snapshot(context)
         elif server["status"] != STATUS_AFTER_ACTION[action]:
-            await context.request("POST", f"{self.path}/{context.id}/action", {action.lower(): None})
+            await context.request(
+                "POST", f"{self.path}/{context.id}/action", {action.lower(): None}
+            )
 
     async def _snapshot(self, context: ResourceContext) -> None:
         """Create an image of the server, unless it boots from a volume."""
@@ -404,8 +424,15 @@ class Server(RestResource):
             await context.request(
                 "POST", f"{self.path}/{context.id}/action", {"createImage": {"name": name}}
             )
-            snapshot = {"path": IMAGES, "id": await image(context, name), "property": "image"}
-            context.data["snapshot"] = {**snapshot, "instead_of": {"image": context.properties["image"]}}
+            snapshot = {
+                "path": IMAGES,
+                "id": await resolve_image(context, name),
+                "property": "image",
+            }
+            context.data["snapshot"] = {
+                **snapshot,
+                "instead_of": {"image": context.properties["image"]},
+            }
 
     async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True if the server or its snapshot image has the expected status."""
@@ -470,20 +497,23 @@ async def launch(context: ResourceContext, request: Mapping[str, Any]) -> str:
     networks, disks = body.pop("networks", []), body.get("block_device_mapping_v2", ())
     volumes = [disk["uuid"] for disk in disks if disk["source_type"] == "volume" and "uuid" in disk]
     needs_microversion = (
-        any([await is_shared(context, volume_id) for volume_id in volumes])
+        any([await is_multiattach(context, volume_id) for volume_id in volumes])
         or isinstance(networks, str)
         or any("tag" in network for network in networks)
         or any("volume_type" in disk for disk in disks)
     )
     if networks or needs_microversion:
         body["networks"] = networks or "auto"
-    final_request, version = {**request, "server": body}, EXTENDED_MICROVERSION if needs_microversion else ""
+    final_request, version = (
+        {**request, "server": body},
+        EXTENDED_MICROVERSION if needs_microversion else "",
+    )
     return str(
         (await context.request("POST", Server.path, final_request, version=version))["server"]["id"]
     )
 
 
-KINDS = {
+RESOURCE_TYPES = {
     "OS::Nova::Server": Server(),
     "OS::Nova::KeyPair": KeyPair(),
     "OS::Nova::ServerGroup": ServerGroup(),

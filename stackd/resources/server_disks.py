@@ -7,7 +7,7 @@ from typing import Any
 from stackd.resources.base import (
     ResourceContext,
 )
-from stackd.resources.volume import image
+from stackd.resources.volume import resolve_image
 
 
 async def block_device_mappings(context: ResourceContext) -> list[dict[str, Any]]:
@@ -31,7 +31,7 @@ async def block_device_mappings(context: ResourceContext) -> list[dict[str, Any]
         source = next((name for name in sources if mapping.get(name)), "blank")
         uuid = mapping.get(source)
         if source.startswith("image"):
-            uuid, source = await image(context, uuid), "image"
+            uuid, source = await resolve_image(context, uuid), "image"
         disk = {"source_type": source.removesuffix("_id"), "uuid": uuid}
         disk |= {"destination_type": "volume", "delete_on_termination": False}
         disk["boot_index"] = -1 if source == "blank" else 0
@@ -46,6 +46,10 @@ async def block_device_mappings(context: ResourceContext) -> list[dict[str, Any]
         copied_options = ("volume_type", "delete_on_termination")
         disks.append(
             disk
-            | {name: mapping[name] for name in (*copied_names, *copied_options) if mapping.get(name) is not None}
+            | {
+                name: mapping[name]
+                for name in (*copied_names, *copied_options)
+                if mapping.get(name) is not None
+            }
         )
     return [{name: value for name, value in disk.items() if value is not None} for disk in disks]

@@ -10,7 +10,7 @@ from stackd.resources.base import (
     Property,
     ResourceContext,
 )
-from stackd.resources.nova_api import BASE, RULED
+from stackd.resources.nova_api import BASE, GROUP_RULES_MICROVERSION
 from stackd.resources.rest_resource import RestResource
 
 
@@ -41,5 +41,7 @@ class ServerGroup(RestResource):
             "policy": properties["policies"][0],
         }
         body |= {"rules": properties["rules"]} if properties["rules"] else {}
-        response = await context.request("POST", self.path, {self.singular: body}, version=RULED)
+        response = await context.request(
+            "POST", self.path, {self.singular: body}, version=GROUP_RULES_MICROVERSION
+        )
         return str(response[self.singular]["id"])

@@ -12,7 +12,7 @@ from stackd.resources.base import (
     ResourceContext,
 )
 from stackd.resources.network import BASE as NETWORKS
-from stackd.resources.network import Port, group
+from stackd.resources.network import Port, resolve_security_group
 from stackd.resources.nova_api import BASE
 from stackd.resources.server_properties import (
     NetworkSpec,
@@ -44,16 +44,22 @@ async def _port(context: ResourceContext, spec: NetworkSpec, entry: Mapping[str,
     return port
 
 
-async def _create_port(context: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]) -> str:
+async def _create_port(
+    context: ResourceContext, spec: NetworkSpec, entry: Mapping[str, Any]
+) -> str:
     """Create a port that matches `spec`, in the server's security groups."""
     address = {"subnet_id": spec.subnet, "ip_address": spec.address}
-    port = await Port().body(context, entry.get("port_extra_properties") or {})
+    port = await Port().request_body(context, entry.get("port_extra_properties") or {})
     port |= {"network_id": spec.network, "name": context.generated_name()}
     if address := {name: value for name, value in address.items() if value}:
         port["fixed_ips"] = [address]
     if groups := context.properties["security_groups"]:
-        port["security_groups"] = [await group(context, group_name) for group_name in groups]
-    port_id = str((await context.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"])
+        port["security_groups"] = [
+            await resolve_security_group(context, group_name) for group_name in groups
+        ]
+    port_id = str(
+        (await context.request("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
+    )
     context.data["ports"] = [*context.data.get("ports", []), port_id]
     return port_id
 

@@ -19,8 +19,8 @@ from stackd.resources.network import BASE as NETWORKS
 from stackd.resources.network import PORT_PROPERTIES
 from stackd.template.resolver import UNKNOWN
 
-CFNTOOLS, RAW, AGENT = "HEAT_CFNTOOLS", "RAW", "SOFTWARE_CONFIG"
-REBUILD, RESIZE, REPLACED, IGNORED = "REBUILD", "RESIZE", "REPLACE", "IGNORE"
+CFNTOOLS, RAW, SOFTWARE_CONFIG = "HEAT_CFNTOOLS", "RAW", "SOFTWARE_CONFIG"
+REBUILD, RESIZE, POLICY_REPLACE, POLICY_IGNORE = "REBUILD", "RESIZE", "REPLACE", "IGNORE"
 REBUILD_PRESERVE_EPHEMERAL = "REBUILD_PRESERVE_EPHEMERAL"
 # All are accepted, and all poll the server's signal URL.
 TRANSPORTS = ("POLL_SERVER_CFN", "POLL_SERVER_HEAT", "POLL_TEMP_URL")
@@ -33,14 +33,14 @@ INTERFACE = {
     "allocate_network": Property(allowed=("none", "auto")),
     "port_extra_properties": Property("map", parts=PORT_PROPERTIES),
 }
-OLD_DISK = {
+LEGACY_DISK = {
     "device_name": REQUIRED_STRING,
     **optional_strings("volume_id", "snapshot_id"),
     "volume_size": Property("integer"),
     "delete_on_termination": Property("boolean"),
 }
 DISK = {
-    **OLD_DISK,
+    **LEGACY_DISK,
     **optional_strings("device_name", "device_type", "disk_bus"),
     **{name: Property(refers=name) for name in ("image", "volume_type")},
     "image_id": Property(refers="image", alias_of="image"),
@@ -117,14 +117,14 @@ def is_port(entry: Mapping[str, Any]) -> bool:
     return bool(entry.get("port")) and not may_be_none
 
 
-def allocated(networks: Sequence[Mapping[str, Any]]) -> Any:
+def allocate_network_of(networks: Sequence[Mapping[str, Any]]) -> Any:
     """Return the `allocate_network` value, or an empty string if none is set."""
     return next(
         (entry["allocate_network"] for entry in networks if entry.get("allocate_network")), ""
     )
 
 
-def is_fixed(*networks: Any) -> bool:
+def has_create_only_setting(*networks: Any) -> bool:
     """Return True if an interface uses a setting that applies only at creation."""
     entries = [
         entry
@@ -144,6 +144,6 @@ def as_strings(mapping: Mapping[str, Any] | None) -> dict[str, str]:
     }
 
 
-def encoded(text: str) -> str:
+def base64_text(text: str) -> str:
     """Return `text` encoded as base64."""
     return base64.b64encode(text.encode()).decode()

@@ -34,7 +34,7 @@ _TYPES_BY_SERVICE = {
     "Zun": "Container",
 }
 # Types that need no other service in Heat. Most are retired and create nothing there.
-_OTHERS = {
+_STANDALONE_TYPES = {
     "AWS::CloudWatch": "Alarm",
     "AWS::ElasticLoadBalancing": "LoadBalancer",
     "AWS::RDS": "DBInstance",
@@ -63,7 +63,9 @@ SERVICES = {
     for service, nouns in _TYPES_BY_SERVICE.items()
     for noun in nouns.split()
 }
-OTHERS = frozenset(f"{first}::{noun}" for first, nouns in _OTHERS.items() for noun in nouns.split())
+STANDALONE_TYPES = frozenset(
+    f"{first}::{noun}" for first, nouns in _STANDALONE_TYPES.items() for noun in nouns.split()
+)
 
 
 def check(name: str, location: str) -> None:
@@ -74,7 +76,7 @@ def check(name: str, location: str) -> None:
             f"{name}, reason: the service is not supported"
         )
         raise TemplateFault(text, location, kind=UNAVAILABLE)
-    if name in OTHERS:
+    if name in STANDALONE_TYPES:
         raise TemplateFault(
             f"The Resource Type ({name}) is not supported.", location, kind="NotSupported"
         )

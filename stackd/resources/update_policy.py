@@ -16,7 +16,7 @@ from stackd.template.hot import section
 from stackd.template.resolver import UNKNOWN
 
 ROLLING, BATCH = "rolling_update", "batch_create"
-BATCHES = Property(
+BATCH_SCHEMA = Property(
     "map",
     change=IN_PLACE,
     parts={
@@ -33,7 +33,7 @@ CFN_NAMES = {
 DURATION = re.compile(r"PT(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,9})S)?")
 
 
-def checked_policy(raw_policy: Any, location: str) -> dict[str, Any]:
+def validate_update_policy(raw_policy: Any, location: str) -> dict[str, Any]:
     """Validate a group's update policy and convert it to Heat's names.
 
     Unknown values are preserved. Raises TemplateFault if the policy is invalid.
@@ -53,7 +53,7 @@ def checked_policy(raw_policy: Any, location: str) -> dict[str, Any]:
         elif name not in {ROLLING, BATCH}:
             raise TemplateFault(f"{name} is not supported", location, kind="NotSupported")
         policy[BATCH if name == BATCH else ROLLING] = coerce_property(
-            BATCHES, settings, f"{location}.{name}"
+            BATCH_SCHEMA, settings, f"{location}.{name}"
         )
     return policy
 

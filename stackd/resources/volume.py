@@ -34,7 +34,7 @@ class Volume(RestResource):
 
     path, singular = f"{BASE}/volumes", "volume"
     # Earlier microversions ignore `backup_id` and create an empty volume.
-    version = "volume 3.47"
+    microversion = "volume 3.47"
     busy = frozenset({"creating", "downloading", "extending", "restoring-backup"})
     failed = frozenset({"error", "error_extending", "error_restoring"})
     undeletable = busy | {
@@ -93,23 +93,27 @@ class Volume(RestResource):
         del properties
         return True
 
-    async def body(self, context: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def request_body(
+        self, context: ResourceContext, properties: Mapping[str, Any]
+    ) -> dict[str, Any]:
         """Build the request body, resolving an image name to its ID."""
-        body = await super().body(context, properties)
+        body = await super().request_body(context, properties)
         if "metadata" in body:
             body["metadata"] = {name: str(value) for name, value in body["metadata"].items()}
         if "imageRef" in body:
-            body["imageRef"] = await image(context, body["imageRef"])
+            body["imageRef"] = await resolve_image(context, body["imageRef"])
         return body
 
-    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+    def update_behaviours(
+        self, before: Mapping[str, Any], after: Mapping[str, Any]
+    ) -> dict[str, str]:
         """Return the update behaviours. Removing `backup_id` leaves the volume as it is."""
-        changes = super().change(before, after)
+        changes = super().update_behaviours(before, after)
         if not after.get("backup_id"):
             changes.pop("backup_id", None)
         return changes
 
-    def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
+    def ignored_properties(self, after: Mapping[str, Any]) -> Collection[str]:
         """Return `backup_id` if `after` omits it."""
         return () if after.get("backup_id") else ("backup_id",)
 
@@ -152,7 +156,7 @@ class Volume(RestResource):
             body = {"os-retype": {"new_type": type_name, "migration_policy": "never"}}
             await context.request("POST", f"{self.path}/{context.id}/action", body)
 
-    async def act(self, context: ResourceContext, action: str) -> None:
+    async def start_action(self, context: ResourceContext, action: str) -> None:
         """Start an action.
 
         A snapshot creates a backup, even of an attached volume.
@@ -161,7 +165,7 @@ class Volume(RestResource):
             Unavailable: Another backup is in progress.
         """
         if action != SNAPSHOT:
-            await super().act(context, action)
+            await super().start_action(context, action)
             return
         volume = await self.show(context)
         if volume["status"] == "backing-up":
@@ -199,7 +203,8 @@ class Volume(RestResource):
             await self._set_read_only(context)
         action_properties = {"size", "volume_type", "read_only"}
         await super().update(
-            context, {name: value for name, value in changed.items() if name not in action_properties}
+            context,
+            {name: value for name, value in changed.items() if name not in action_properties},
         )
 
 
@@ -223,7 +228,7 @@ class VolumeAttachment(RestResource):
         if context.properties["mountpoint"]:
             body["device"] = context.properties["mountpoint"]
         # Raises Unavailable while another server is attaching or detaching.
-        await is_shared(context, body["volumeId"])
+        await is_multiattach(context, body["volumeId"])
         response = await context.request(
             "POST", self._path(context), {"volumeAttachment": body}, version=MULTIATTACH_VERSION
         )
@@ -234,7 +239,8 @@ class VolumeAttachment(RestResource):
         response = await context.request("GET", f"{self.path}/{context.properties['volume_id']}")
         servers = {attachment["server_id"] for attachment in response["volume"]["attachments"]}
         return (
-            response["volume"]["status"] == "in-use" and context.properties["instance_uuid"] in servers
+            response["volume"]["status"] == "in-use"
+            and context.properties["instance_uuid"] in servers
         )
 
     async def release_for_replacement(self, context: ResourceContext) -> bool:
@@ -276,13 +282,13 @@ class VolumeAttachment(RestResource):
             return True
         return False
 
-    async def check(self, context: ResourceContext) -> None:
+    async def check_health(self, context: ResourceContext) -> None:
         """Raise NotFound if the server lacks the attachment."""
         await context.request("GET", f"{self._path(context)}/{context.properties['volume_id']}")
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return no properties, or raise NotFound if the attachment is missing."""
-        await self.check(context)
+        await self.check_health(context)
         return {}
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
@@ -368,7 +374,7 @@ class EncryptedVolumeType(RestResource):
         """Create the encryption settings and return the volume type ID as their ID."""
         name = context.properties["volume_type"]
         type_id = await context.find(self.path, "volume_types", name, as_admin=True)
-        body = {"encryption": await self.body(context, context.properties)}
+        body = {"encryption": await self.request_body(context, context.properties)}
         await self.request(context, "POST", f"{self.path}/{type_id}/encryption", body)
         return type_id
 
@@ -386,7 +392,7 @@ class EncryptedVolumeType(RestResource):
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the encryption settings, which requires that no volume uses the type."""
-        body = {"encryption": await self.body(context, changed)}
+        body = {"encryption": await self.request_body(context, changed)}
         await self.request(context, "PUT", await self._encryption_path(context), body)
 
     async def remove(self, context: ResourceContext) -> None:
@@ -404,7 +410,7 @@ async def _is_server_deleting(context: ResourceContext, server_id: str | None) -
     return bool(server["OS-EXT-STS:task_state"] == "deleting")
 
 
-async def is_shared(context: ResourceContext, volume_id: str) -> bool:
+async def is_multiattach(context: ResourceContext, volume_id: str) -> bool:
     """Return True if the volume is multiattach.
 
     Raises:
@@ -417,12 +423,12 @@ async def is_shared(context: ResourceContext, volume_id: str) -> bool:
     return bool(volume["multiattach"])
 
 
-async def image(context: ResourceContext, name: Any) -> str:
+async def resolve_image(context: ResourceContext, name: Any) -> str:
     """Return the ID of the image with the given ID or name."""
     return await context.find(f"{IMAGES}?limit=1000", "images", name)
 
 
-KINDS = {
+RESOURCE_TYPES = {
     "OS::Cinder::EncryptedVolumeType": EncryptedVolumeType(),
     "OS::Cinder::Volume": Volume(),
     "OS::Cinder::VolumeAttachment": VolumeAttachment(),

@@ -35,7 +35,7 @@ SIGNALS_MAX = 1000
 DATA_CHARS_MAX = 64 * 1024
 
 
-def secret(context: ResourceContext) -> str:
+def new_secret(context: ResourceContext) -> str:
     """Generate a secret for a resource's signal URL."""
     encoded = base64.urlsafe_b64encode(context.service.env.random_bytes(SECRET_BYTES))
     return PREFIX + encoded.decode()
@@ -66,7 +66,7 @@ class Handle(ResourceType):
 
     async def create(self, context: ResourceContext) -> str:
         """Create the handle with a new secret."""
-        context.data |= {"secret": secret(context), "signals": {}}
+        context.data |= {"secret": new_secret(context), "signals": {}}
         return str(context.row["id"])
 
     async def adopt(self, context: ResourceContext) -> str:
@@ -133,7 +133,9 @@ class UpdateHandle(CfnHandle):
     All guests must therefore signal again.
     """
 
-    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+    def update_behaviours(
+        self, before: Mapping[str, Any], after: Mapping[str, Any]
+    ) -> dict[str, str]:
         """Always require a replacement."""
         del before, after
         return {"signals": REPLACE}
@@ -158,7 +160,7 @@ class Condition(ResourceType):
     """OS::Heat::WaitCondition."""
 
     only_waits = True
-    names: ClassVar[tuple[str, str, str]] = ("handle", "timeout", "count")
+    property_names: ClassVar[tuple[str, str, str]] = ("handle", "timeout", "count")
     properties: ClassVar = {
         "handle": Property(required=True, change=IN_PLACE),
         "timeout": Property("number", required=True, change=IN_PLACE),
@@ -167,7 +169,7 @@ class Condition(ResourceType):
     attributes: ClassVar = {"data": "the signal data as JSON, by signal ID"}
 
     async def _signals(self, context: ResourceContext) -> dict[str, Row]:
-        handle = str(context.properties[self.names[0]])
+        handle = str(context.properties[self.property_names[0]])
         name = handle.split("/")[4] if "/" in handle else handle
         async with context.service.database.read() as db:
             row = await rows.by_id(db, stacks.RESOURCES, name)
@@ -183,7 +185,7 @@ class Condition(ResourceType):
             Refused: A signal reported failure, or the timeout expired.
         """
         signals = await self._signals(context)
-        _, timeout, count = (context.properties[name] for name in self.names)
+        _, timeout, count = (context.properties[name] for name in self.property_names)
         failed = [signal["reason"] for signal in signals.values() if signal["status"] == FAILURE]
         if failed:
             raise Refused("WaitConditionFailure", f"WaitConditionFailure: {';'.join(failed)}")
@@ -196,7 +198,9 @@ class Condition(ResourceType):
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the data of all signals as JSON, keyed by signal ID."""
-        data_by_id = {name: signal["data"] for name, signal in (await self._signals(context)).items()}
+        data_by_id = {
+            name: signal["data"] for name, signal in (await self._signals(context)).items()
+        }
         text = msgspec.json.encode(data_by_id).decode()
         return {"data": text, "Data": text}
 
@@ -208,7 +212,7 @@ class SwiftSignal(Condition):
 class CfnCondition(Condition):
     """AWS::CloudFormation::WaitCondition."""
 
-    names: ClassVar[tuple[str, str, str]] = ("Handle", "Timeout", "Count")
+    property_names: ClassVar[tuple[str, str, str]] = ("Handle", "Timeout", "Count")
     attributes: ClassVar = {**Condition.attributes, "Data": "the same"}
     properties: ClassVar = {
         "Handle": Property(required=True, change=IN_PLACE),
@@ -223,7 +227,7 @@ def secret_matches(row: Row, secret: str) -> bool:
     return bool(expected) and hmac.compare_digest(expected.encode(), secret.encode())
 
 
-KINDS: dict[str, ResourceType] = {
+RESOURCE_TYPES: dict[str, ResourceType] = {
     "OS::Heat::WaitConditionHandle": Handle(),
     "OS::Heat::UpdateWaitConditionHandle": UpdateHandle(),
     "OS::Heat::WaitCondition": Condition(),

@@ -25,7 +25,7 @@ from stackd.template import parameters
 from stackd.template.environment import Environment, is_template, merge_environments
 from stackd.template.functions import attributes_in
 from stackd.template.hot import (
-    Definition,
+    ResourceDefinition,
     check_limits,
     did_you_mean,
     load_document,
@@ -33,20 +33,27 @@ from stackd.template.hot import (
     section,
 )
 from stackd.template.languages import parse_template, pseudo_parameters_in, template_version
-from stackd.template.resolver import OMITTED, UNKNOWN, Evaluate, Resolver, has_unknown, part_of
+from stackd.template.resolver import (
+    OMITTED,
+    UNKNOWN,
+    Evaluate,
+    Resolver,
+    has_unknown,
+    value_at_path,
+)
 from stackd.template.structure import structure_of
 
 EXPORT_CHARS_MAX = 255
-FAILURES = (
+OUTPUT_ERRORS = (
     # Nested stack attribute: the errors of outputs that failed to resolve.
     "OS::output_errors"
 )
 MEMBERS = "OS::members"  # Nested stack attribute: each member's attributes, by name.
 REFERENCE = "OS::reference"  # Key in a member's attributes: its reference.
 # In a preview, marks a resource that may gain attributes after the update.
-LATER = "OS::later"
-CONSOLES = "console_urls"  # Server attribute. See `stackd.api.consoles`.
-QUOTED_CHARS = 8  # Length of the prefix by which a hidden value is recognised.
+MORE_ATTRIBUTES_LATER = "OS::later"
+CONSOLE_URLS = "console_urls"  # Server attribute. See `stackd.api.consoles`.
+SECRET_PREFIX_CHARS = 8  # Length of the prefix by which a hidden value is recognised.
 COMPOSITE_TYPES = {  # Parameter types whose values a template can pass on in parts.
     "json": "json",
     **dict.fromkeys(("comma_delimited_list", "CommaDelimitedList"), "comma_delimited_list"),
@@ -122,7 +129,7 @@ def build_definition(
     template = new_template or (previous_definition and previous_definition.template)
     files = {**(previous_definition.files if previous_definition else {}), **files}
     names = body.get("environment_files") or ()
-    types = functools.cache(lambda: _types(template or {}, files, names))
+    types = functools.cache(lambda: _parameter_types(template or {}, files, names))
     environment = merge_environments(
         body.get("environment"), names, files, lambda name: types().get(name)
     )
@@ -158,7 +165,7 @@ def _check_keys(value: Any) -> None:
         raise TemplateFault("every key must be a string or a number; put it in quotes") from None
 
 
-def _types(
+def _parameter_types(
     template: Mapping[str, Any], files: Mapping[str, str], environment_files: Collection[str]
 ) -> dict[str, str]:
     """Return the parameter types of a template and of the templates in its files.
@@ -197,13 +204,13 @@ def secrets_of(definition: StackDefinition) -> tuple[str, ...]:
         if kind := COMPOSITE_TYPES.get(str(schema.get("type", schema.get("Type")))):
             # The error is reported where the value is used.
             with contextlib.suppress(TemplateFault):
-                secrets.update(_texts(parameters.convert_value({"type": kind}, value, name)))
-    return tuple(sorted(secret for secret in secrets if len(secret) >= QUOTED_CHARS // 2))
+                secrets.update(_strings_in(parameters.convert_value({"type": kind}, value, name)))
+    return tuple(sorted(secret for secret in secrets if len(secret) >= SECRET_PREFIX_CHARS // 2))
 
 
 def without_secrets(reason: str, secrets: Iterable[str]) -> str:
     """Return `reason`, or a generic message if it quotes the start of a secret."""
-    if any(secret[:QUOTED_CHARS] in reason for secret in secrets):
+    if any(secret[:SECRET_PREFIX_CHARS] in reason for secret in secrets):
         return (
             "the request was rejected; the reason is withheld because it contains a hidden "
             "parameter"
@@ -225,7 +232,9 @@ def hidden_in(template: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def without_hidden(definition: Mapping[str, Any], also_hidden: Iterable[str] = ()) -> dict[str, Any]:
+def without_hidden(
+    definition: Mapping[str, Any], also_hidden: Iterable[str] = ()
+) -> dict[str, Any]:
     """Return a stored definition without the values of hidden parameters.
 
     Parameters named in `also_hidden` are removed too.
@@ -240,7 +249,7 @@ def without_hidden(definition: Mapping[str, Any], also_hidden: Iterable[str] = (
     return {**definition, "environment": environment}
 
 
-def _texts(value: Any) -> Iterator[str]:
+def _strings_in(value: Any) -> Iterator[str]:
     """Yield `value` as a string, followed by every string nested in it."""
     yield str(value)
     pending = [value]
@@ -273,7 +282,9 @@ class ResolvedTemplate:
         unknown: Collection[str] = (),
     ) -> None:
         self.evaluate = evaluate
-        self._structure = structure_of(definition.template, definition.environment, pseudo_parameters)
+        self._structure = structure_of(
+            definition.template, definition.environment, pseudo_parameters
+        )
         self.template = self._structure.template
         self.version = self.template.version
         self.environment, self.converges = definition.environment, definition.converge
@@ -287,13 +298,17 @@ class ResolvedTemplate:
         )
         parameters.check_declarations(self.template, defaults)
         self.parameters = parameters.values(self.template, values, defaults, unknown)
-        self._pseudo_parameters = pseudo_parameters_in(self.version, pseudo_parameters, definition.region)
+        self._pseudo_parameters = pseudo_parameters_in(
+            self.version, pseudo_parameters, definition.region
+        )
         self._imports, self.imported_names = definition.imports, set[str]()
         language = template_version(self.version)
         # A single resolver, so that its limits apply to the whole template.
         self._resolver = Resolver(self, language)
         sources = msgspec.to_builtins((definition.files, environment_of(definition)), str_keys=True)
-        self.sources = hashlib.sha256(msgspec.json.encode(sources, order="sorted")).hexdigest()
+        self.sources_digest = hashlib.sha256(
+            msgspec.json.encode(sources, order="sorted")
+        ).hexdigest()
         self._condition_results: dict[str, bool | None] = {}
         # Errors of the outputs that resolved to None, by name.
         self.failures: dict[str, str] = {}
@@ -307,9 +322,11 @@ class ResolvedTemplate:
             name: self._with_policy(resource) for name, resource in self.resources.items()
         }
         dependencies = self._structure.dependencies
-        self.dependencies = {name: dependencies[name] & self.resources.keys() for name in self.resources}
+        self.dependencies = {
+            name: dependencies[name] & self.resources.keys() for name in self.resources
+        }
 
-    def _with_policy(self, resource: Definition) -> Definition:
+    def _with_policy(self, resource: ResourceDefinition) -> ResourceDefinition:
         """Resolve the deletion policy, which may be a function of parameters."""
         if isinstance(resource.deletion_policy, str):
             return resource
@@ -365,7 +382,7 @@ class ResolvedTemplate:
     @property
     def output_size(self) -> int:
         """Number of characters that the template's functions have generated."""
-        return self._resolver.chars
+        return self._resolver.charged_chars
 
     def reset_budget(self, evaluate: Evaluate) -> None:
         """Reset the budgets for generated characters and expression time."""
@@ -385,7 +402,7 @@ class ResolvedTemplate:
         except RecursionError:
             raise TemplateFault(TOO_DEEP, path) from None
 
-    def restricted(self, name: str, changes: Collection[str], *, is_same: bool) -> str:
+    def restricted_action(self, name: str, changes: Collection[str], *, is_same: bool) -> str:
         """Return the action a resource needs if the environment restricts it, else ""."""
         action = ("update" if changes else "") if is_same else "replace"
         return (
@@ -394,9 +411,9 @@ class ResolvedTemplate:
             else ""
         )
 
-    def restored(self, name: str) -> Row:
+    def restore_entry(self, name: str) -> Row:
         """Return a resource's part of the unfinished restore order."""
-        return restore.part(self.restoring, name, self.resources[name].type)
+        return restore.entry_for(self.restoring, name, self.resources[name].type)
 
     def is_function(self, raw: Mapping[str, Any]) -> bool:
         """Return True if `raw` is a call of an intrinsic function."""
@@ -433,11 +450,11 @@ class ResolvedTemplate:
     def _hidden(self) -> dict[str, str]:
         """Names of hidden parameters, keyed by the prefixes of their values."""
         return {
-            text[:QUOTED_CHARS]: name
+            text[:SECRET_PREFIX_CHARS]: name
             for name, schema in self.template.parameters.items()
             if schema.get("hidden")
-            for text in _texts(self.parameters[name])
-            if len(text) >= QUOTED_CHARS // 2
+            for text in _strings_in(self.parameters[name])
+            if len(text) >= SECRET_PREFIX_CHARS // 2
         }
 
     def without_hidden(self, reason: str) -> str:
@@ -446,7 +463,7 @@ class ResolvedTemplate:
         Every reader of the stack sees the reason, and service errors often quote the rejected value
         or its prefix.
         """
-        sizes = range(QUOTED_CHARS // 2, QUOTED_CHARS + 1)
+        sizes = range(SECRET_PREFIX_CHARS // 2, SECRET_PREFIX_CHARS + 1)
         for start, size in itertools.product(range(len(reason) if self._hidden else 0), sizes):
             if name := self._hidden.get(reason[start : start + size]):
                 return (
@@ -456,33 +473,35 @@ class ResolvedTemplate:
         return without_secrets(reason, self._secrets)
 
     def reference(self, name: str) -> Any:
-        self._check(name)
+        self._require_resource(name)
         if name not in self.resources:  # The resource's condition is false.
             return None
         resource = self.resource_data.get(name)
         return UNKNOWN if resource is None else resource.reference
 
     def attribute(self, name: str, path: Sequence[Any]) -> Any:
-        self._check(name)
+        self._require_resource(name)
         resource = self.resource_data.get(name)
         if resource is None:
             return UNKNOWN if name in self.resources else None
         if path and isinstance(path[0], list | dict):
             raise TemplateFault(f"the name of an attribute of {name} must be a string")
-        if LATER in resource.attributes and not (path and path[0] in resource.attributes):
+        if MORE_ATTRIBUTES_LATER in resource.attributes and not (
+            path and path[0] in resource.attributes
+        ):
             return UNKNOWN
-        failures = resource.attributes.get(FAILURES, {})
+        failures = resource.attributes.get(OUTPUT_ERRORS, {})
         if path and path[0] in failures:
             raise TemplateFault(f"Error in {name} output {path[0]}: {failures[path[0]]}")
-        if path and path[0] == CONSOLES and CONSOLES not in resource.attributes:
+        if path and path[0] == CONSOLE_URLS and CONSOLE_URLS not in resource.attributes:
             raise TemplateFault(
-                f"{CONSOLES} are only available when requesting the outputs of the stack that "
+                f"{CONSOLE_URLS} are only available when requesting the outputs of the stack that "
                 "contains the server"
             )
         if path and MEMBERS in resource.attributes:
             return self._member_attribute(resource.attributes, *path)
         return (
-            part_of(resource.attributes, path, self._resolver.count)
+            value_at_path(resource.attributes, path, self._resolver.charge)
             if path
             else resource.attributes
         )
@@ -493,18 +512,18 @@ class ResolvedTemplate:
         For a group, also resolve one attribute across all members, as a list or a map by member
         name.
         """
-        members, count = attributes[MEMBERS], self._resolver.count
+        members, count = attributes[MEMBERS], self._resolver.charge
         if str(first).startswith("resource."):
             _, name, *rest = str(first).split(".", 2)
-            return part_of(members, [name, *(rest + list(path) or [REFERENCE])], count)
+            return value_at_path(members, [name, *(rest + list(path) or [REFERENCE])], count)
         if first in attributes or "refs_map" not in attributes:  # Only groups have `refs_map`.
-            return part_of(attributes, [first, *path], count)
+            return value_at_path(attributes, [first, *path], count)
         if first in {"attributes", "outputs"}:
-            return {name: part_of(member, path, count) for name, member in members.items()}
+            return {name: value_at_path(member, path, count) for name, member in members.items()}
         path = path if first == "outputs_list" else (first, *path)
-        return [part_of(member, path, count) for member in members.values()]
+        return [value_at_path(member, path, count) for member in members.values()]
 
-    def _check(self, name: str) -> None:
+    def _require_resource(self, name: str) -> None:
         if name not in self.template.resources:
             text = (
                 f'the specified reference "{name}" is '

@@ -21,13 +21,13 @@ SECTIONS = frozenset(
     | {"encrypted_param_names", "parameter_merge_strategies"}
 )
 REGISTRY_MAX = 1000  # Maximum entries, with the same limit again for per-resource entries.
-STEPS_MAX = 10  # Maximum length of a chain of type mappings.
+MAPPING_CHAIN_MAX = 10  # Maximum length of a chain of type mappings.
 HOOKS = ("pre-create", "pre-update", "pre-delete", "post-create", "post-update", "post-delete")
 # Per-resource settings and their allowed values.
 RESOURCE_SETTINGS = {"hooks": HOOKS, "restricted_actions": ("update", "replace")}
 STRATEGIES = "parameter_merge_strategies"
-OVERWRITE, MERGE, DEEP = "overwrite", "merge", "deep_merge"
-TEMPLATES = (".yaml", ".yml", ".template", ".json")
+OVERWRITE, MERGE, DEEP_MERGE = "overwrite", "merge", "deep_merge"
+TEMPLATE_SUFFIXES = (".yaml", ".yml", ".template", ".json")
 # Heat's built-in registry, which has the lowest priority.
 BUILTIN_REGISTRY = {"OS::Quantum*": "OS::Neutron*"}
 
@@ -56,10 +56,10 @@ class Environment(msgspec.Struct, frozen=True):
         ]
         registries += [self.resource_registry, BUILTIN_REGISTRY]
         chain = [type_name]
-        while (target := _mapped(registries, chain[-1])) is not None:
+        while (target := _map_type(registries, chain[-1])) is not None:
             if target in chain:
                 raise TemplateFault(f'"{type_name}" maps to itself', "resource_registry")
-            if len(chain) > STEPS_MAX:
+            if len(chain) > MAPPING_CHAIN_MAX:
                 raise TemplateFault(
                     f'"{type_name}" has too much indirection in the resource registry',
                     "resource_registry",
@@ -79,7 +79,7 @@ class Environment(msgspec.Struct, frozen=True):
             hook
             for pattern, entry in by_resource.items()
             if fnmatch.fnmatchcase(name, pattern) and isinstance(entry, dict)
-            for hook in _listed(entry, key)
+            for hook in _setting_values(entry, key)
         }
 
     def for_nested_stack(self, name: str, target: str) -> dict[str, Any]:
@@ -94,14 +94,16 @@ class Environment(msgspec.Struct, frozen=True):
         nested_entries: dict[str, Any] = {}
         for pattern, entry in by_resource.items():
             if fnmatch.fnmatchcase(name, pattern) and isinstance(entry, dict):
-                nested_entries |= {key: value for key, value in entry.items() if isinstance(value, dict)}
+                nested_entries |= {
+                    key: value for key, value in entry.items() if isinstance(value, dict)
+                }
         registry = self.resource_registry
         if is_template(target):
             registry = {key: mapped for key, mapped in registry.items() if mapped != target}
         return {**registry, "resources": nested_entries}
 
 
-def _listed(entry: Mapping[str, Any], key: str) -> list[str]:
+def _setting_values(entry: Mapping[str, Any], key: str) -> list[str]:
     value = entry.get(key) or []
     if not isinstance(value, str | list | dict):
         raise TemplateFault("expected a name or a list of names", key, "InvalidEnvironment")
@@ -114,14 +116,14 @@ def _check_resources(by_resource: Mapping[str, Any]) -> None:
         if not isinstance(entry, dict):
             continue
         for key, allowed in RESOURCE_SETTINGS.items():
-            for word in _listed(entry, key):
+            for word in _setting_values(entry, key):
                 if word not in allowed:
                     text = f'"{word}" is not one of the allowed {key}: {", ".join(allowed)}'
                     raise TemplateFault(text, f"environment.{name}", kind="InvalidEnvironment")
         _check_resources(entry)
 
 
-def _mapped(registries: Sequence[Mapping[str, Any]], type_name: str) -> str | None:
+def _map_type(registries: Sequence[Mapping[str, Any]], type_name: str) -> str | None:
     for registry in registries:
         for pattern, target in registry.items():
             if not isinstance(target, str):
@@ -138,7 +140,7 @@ def _mapped(registries: Sequence[Mapping[str, Any]], type_name: str) -> str | No
 
 def is_template(type_name: str) -> bool:
     """Return True if a resource type is the name of a template file."""
-    return type_name.endswith(TEMPLATES)
+    return type_name.endswith(TEMPLATE_SUFFIXES)
 
 
 class _Merger:
@@ -149,7 +151,7 @@ class _Merger:
 
     def __init__(self, type_of: Callable[[str], str | None]) -> None:
         self._type_of = type_of
-        self._chosen: dict[str, str] = {}
+        self._strategy_by_name: dict[str, str] = {}
 
     def merge(
         self, values: dict[str, Any], new: Mapping[str, Any], strategies: Mapping[str, Any]
@@ -160,18 +162,22 @@ class _Merger:
             TemplateFault: A merge strategy is invalid or conflicts with an earlier one.
         """
         for name, value in new.items():
-            strategy = strategies.get(name, self._chosen.get(name, strategies.get("default", OVERWRITE)))
-            if self._chosen.setdefault(name, strategy) != strategy:
+            strategy = strategies.get(
+                name, self._strategy_by_name.get(name, strategies.get("default", OVERWRITE))
+            )
+            if self._strategy_by_name.setdefault(name, strategy) != strategy:
                 text = f"Conflicting merge strategy '{strategy}' for parameter '{name}'."
                 raise TemplateFault(text, kind="ConflictingMergeStrategyForParam")
             if strategy == OVERWRITE or values.get(name) is None:
                 values[name] = value
             elif value is not None:
-                values[name] = self._combine(name, values[name], value, is_deep=strategy == DEEP)
+                values[name] = self._combine(
+                    name, values[name], value, is_deep=strategy == DEEP_MERGE
+                )
 
     def is_merged(self, name: str) -> bool:
         """Return True if the parameter's strategy combines values."""
-        return self._chosen.get(name, OVERWRITE) != OVERWRITE
+        return self._strategy_by_name.get(name, OVERWRITE) != OVERWRITE
 
     def _combine(self, name: str, old: Any, new: Any, *, is_deep: bool) -> Any:
         kind = self._type_of(name)
@@ -188,14 +194,14 @@ class _Merger:
             return convert_value({"type": kind}, str(old + new), f"environment.{name}")
         if isinstance(old, dict) and isinstance(new, dict) and not is_deep:
             return old | {key: value for key, value in new.items() if value is not None}
-        return _joined(old, new)
+        return _deep_merge(old, new)
 
 
-def _joined(old: Any, new: Any) -> Any:
+def _deep_merge(old: Any, new: Any) -> Any:
     """Concatenate strings and lists, recursing into maps. Otherwise return `new`."""
     if isinstance(old, dict) and isinstance(new, dict):
         return old | {
-            key: _joined(old.get(key), value) for key, value in new.items() if value is not None
+            key: _deep_merge(old.get(key), value) for key, value in new.items() if value is not None
         }
     return old + new if type(new) in {str, list} and type(old) is type(new) else new
 
@@ -203,8 +209,8 @@ def _joined(old: Any, new: Any) -> Any:
 def _strategies(environment: Mapping[str, Any]) -> dict[str, Any]:
     strategies = section(environment.get(STRATEGIES), f"environment.{STRATEGIES}")
     for name, strategy in strategies.items():
-        if strategy not in (OVERWRITE, MERGE, DEEP):
-            text = f"expected one of {OVERWRITE}, {MERGE}, {DEEP}"
+        if strategy not in (OVERWRITE, MERGE, DEEP_MERGE):
+            text = f"expected one of {OVERWRITE}, {MERGE}, {DEEP_MERGE}"
             raise TemplateFault(text, f"environment.{STRATEGIES}.{name}", "InvalidEnvironment")
     return strategies
 

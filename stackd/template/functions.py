@@ -22,7 +22,7 @@ from stackd.template.resolver import (
     as_text,
     has_unknown,
     json_size,
-    part_of,
+    value_at_path,
 )
 from stackd.template.value_checks import (
     as_integer,
@@ -47,7 +47,7 @@ def get_param(resolver: Resolver, raw: Any, location: str) -> Any:
     name, *path = _path(resolver, raw, location)
     if UNKNOWN in (name, *path):
         return UNKNOWN
-    return part_of(resolver.scope.parameter(str(name)), path, resolver.count)
+    return value_at_path(resolver.scope.parameter(str(name)), path, resolver.charge)
 
 
 def get_resource(resolver: Resolver, raw: Any, location: str) -> Any:
@@ -79,7 +79,7 @@ def list_join(resolver: Resolver, raw: Any, location: str) -> Any:
     if delimiter is UNKNOWN or has_unknown(items):
         return UNKNOWN
     pieces = [as_text(item, location) for item in items]
-    resolver.count(sum(map(len, pieces)) + len(pieces) * len(str(delimiter)), location)
+    resolver.charge(sum(map(len, pieces)) + len(pieces) * len(str(delimiter)), location)
     return str(delimiter).join(pieces)
 
 
@@ -128,10 +128,12 @@ def _str_replace(strictness: int) -> Function:
                     f'"{name}" does not occur in the template string, or has no value', location
                 )
         values = {str(name): as_text(value, location) for name, value in replacements.items()}
-        resolver.count(len(values) * len(text) // SCANNED_CHARS, location)
+        resolver.charge(len(values) * len(text) // SCANNED_CHARS, location)
         occurrences = {name: text.count(name) for name in values if name}
-        resolver.count(sum(occurrences.values()) * len(values) * SPLIT_CHARS, location)
-        resolver.count(sum(count * len(values[name]) for name, count in occurrences.items()), location)
+        resolver.charge(sum(occurrences.values()) * len(values) * SPLIT_CHARS, location)
+        resolver.charge(
+            sum(count * len(values[name]) for name, count in occurrences.items()), location
+        )
         return replace_all(text, values)
 
     return replace
@@ -182,7 +184,7 @@ def repeat(resolver: Resolver, raw: Any, location: str) -> Any:
         expanded = _substituted(
             resolver, template, dict(zip(map(str, for_each), values, strict=True)), location
         )
-        results.append(resolver.bounded(resolver.value(expanded, location), location))
+        results.append(resolver.charge_result(resolver.value(expanded, location), location))
     return [result for result in results if result is not OMITTED]
 
 
@@ -194,7 +196,7 @@ def _substituted(
             return values[template]
         texts = {name: as_text(value, location) for name, value in values.items() if name}
         added_chars = sum(template.count(name) * len(text) for name, text in texts.items())
-        resolver.count(len(template) + added_chars, location)
+        resolver.charge(len(template) + added_chars, location)
         return replace_all(template, texts)
     if isinstance(template, list):
         return [_substituted(resolver, item, values, location) for item in template]
@@ -260,7 +262,7 @@ def map_replace(resolver: Resolver, raw: Any, location: str) -> Any:
     return {names[name]: new(value) for name, value in (mapping or {}).items()}
 
 
-def choose(resolver: Resolver, raw: Any, location: str) -> Any:
+def if_condition(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `if`: select a value by a condition."""
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
         raise TemplateFault("expected a condition, a value if true, and a value if false", location)
@@ -280,7 +282,7 @@ def filter_list(resolver: Resolver, raw: Any, location: str) -> Any:
         return None
     if not isinstance(items, list):
         raise TemplateFault("expected a list", location)
-    resolver.count(len(values) * len(items), location)
+    resolver.charge(len(values) * len(items), location)
     return [item for item in items if item not in values]
 
 
@@ -325,7 +327,7 @@ def _concat(*, unique: bool) -> Function:
         if any(not isinstance(argument, list | None) for argument in lists):
             raise TemplateFault("expected lists", location)
         items = list(itertools.chain(*filter(None, lists)))
-        resolver.count(len(items) ** 2 if unique else 0, location)
+        resolver.charge(len(items) ** 2 if unique else 0, location)
         return [item for index, item in enumerate(items) if not unique or item not in items[:index]]
 
     return concat
@@ -358,11 +360,11 @@ def yaql(resolver: Resolver, raw: Any, location: str) -> Any:
         return UNKNOWN
     if not isinstance(text, str):
         raise TemplateFault('"expression" must be a string', location)
-    resolver.count(len(text) + json_size(data), location)
+    resolver.charge(len(text) + json_size(data), location)
     return resolver.scope.evaluate(text, UNKNOWN if has_unknown(data) else data, location)
 
 
-def facade(resolver: Resolver, raw: Any, location: str) -> Any:
+def resource_facade(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `resource_facade`: return a setting of the stack's parent resource."""
     names = ("metadata", "deletion_policy", "update_policy")
     if raw not in names:
@@ -408,12 +410,12 @@ FUNCTIONS_BY_VERSION: Mapping[str, Mapping[str, Function]] = {
         "get_file": get_file,
         "list_join": list_join,
         "str_replace": _str_replace(0),
-        "resource_facade": facade,
+        "resource_facade": resource_facade,
     },
     "2015-04-30": {"repeat": repeat, "digest": digest},
     "2015-10-15": {"str_split": str_split},
     "2016-04-08": {"map_merge": map_merge},
-    "2016-10-14": {"yaql": yaql, "map_replace": map_replace, "if": choose},
+    "2016-10-14": {"yaql": yaql, "map_replace": map_replace, "if": if_condition},
     "2017-02-24": {"filter": filter_list, "str_replace_strict": _str_replace(1)},
     "2017-09-01": {
         "make_url": make_url,
@@ -440,7 +442,8 @@ def attributes_in(
 ) -> Iterator[tuple[str, str]]:
     """Yield the (resource, attribute) pairs of literal `get_attr` calls in `raw`.
 
-    If `is_true` is given, it evaluates conditions, and only the selected `if` branches are searched.
+    If `is_true` is given, it evaluates conditions, and only the selected `if` branches are
+    searched.
     """
     if isinstance(raw, dict):
         if is_true and len(raw) == 1 and isinstance(choice := raw.get("if"), list) and choice:

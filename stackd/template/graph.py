@@ -12,11 +12,11 @@ from typing import Any
 import msgspec
 
 from stackd.fault import TemplateFault
-from stackd.template.hot import Definition, did_you_mean
+from stackd.template.hot import ResourceDefinition, did_you_mean
 
 
 def explicit_dependencies(
-    resources: Mapping[str, Definition], names_in: Callable[[Any], Iterator[str]]
+    resources: Mapping[str, ResourceDefinition], names_in: Callable[[Any], Iterator[str]]
 ) -> dict[str, set[str]]:
     """Return the explicit dependencies of each resource.
 
@@ -56,13 +56,15 @@ ROUTE_DEPENDENT_TYPES = {
 
 
 def with_implicit_dependencies(
-    resources: Mapping[str, Definition], type_names: Mapping[str, str], explicit: Mapping[str, set[str]]
+    resources: Mapping[str, ResourceDefinition],
+    type_names: Mapping[str, str],
+    explicit: Mapping[str, set[str]],
 ) -> dict[str, set[str]]:
     """Return `explicit` plus the implicit dependencies that Heat adds.
 
     An address on a network depends on that network's subnets. An externally reachable address
-    depends on the routers. Dependencies that would create a cycle are omitted. `type_names` maps each
-    resource to its resolved type.
+    depends on the routers. Dependencies that would create a cycle are omitted. `type_names` maps
+    each resource to its resolved type.
     """
     dependencies = {name: set(direct) for name, direct in explicit.items()}
     bits = {name: 1 << number for number, name in enumerate(dependencies)}
@@ -78,7 +80,9 @@ def with_implicit_dependencies(
             for network in _networks(resource.properties):
                 subnets.setdefault(network, set()).add(name)
     routing_resources = {
-        name for name in resources if type_names[name].removeprefix("OS::Neutron::") in ROUTING_TYPES
+        name
+        for name in resources
+        if type_names[name].removeprefix("OS::Neutron::") in ROUTING_TYPES
     }
     for name, resource in resources.items():
         service, _, noun = type_names[name].removeprefix("OS::").partition("::")

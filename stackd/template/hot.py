@@ -22,8 +22,8 @@ NODES_MAX = 50_000
 RESOURCES_MAX = 1000  # Per template.
 DEPTH_MAX = 60
 INTEGER_CHARS_MAX = 1000
-BEFORE_NODES = (",", "\n", "[", "{", ": ")  # Nearly every value is preceded by one of these.
-COMPARED_CHARS_MAX, COMPARED_MAX = 80, 500
+NODE_PREFIXES = (",", "\n", "[", "{", ": ")  # Nearly every value is preceded by one of these.
+SUGGESTION_CHARS_MAX, SUGGESTION_CANDIDATES_MAX = 80, 500
 ALIASES = {
     "newton": "2016-10-14",
     "ocata": "2017-02-24",
@@ -36,19 +36,27 @@ VERSIONS = (
     *("2013-05-23", "2014-10-16", "2015-04-30", "2015-10-15", "2016-04-08"),
     *ALIASES.values(),
 )
-VERSION = "heat_template_version"
+VERSION_KEY = "heat_template_version"
 SECTIONS = frozenset(
-    {VERSION, "description", "parameter_groups", "parameters", "resources", "outputs", "conditions"}
+    {
+        VERSION_KEY,
+        "description",
+        "parameter_groups",
+        "parameters",
+        "resources",
+        "outputs",
+        "conditions",
+    }
 )
 CONDITIONS_SINCE = "2016-10-14"
 RESOURCE_KEYS = {
     **dict.fromkeys(("type", "properties", "metadata", "depends_on", "update_policy")),
     **dict.fromkeys(("deletion_policy", "condition", "external_id", "description")),
 }
-POLICIES = {"delete": "Delete", "retain": "Retain", "snapshot": "Snapshot"}
+DELETION_POLICIES = {"delete": "Delete", "retain": "Retain", "snapshot": "Snapshot"}
 
 
-class Definition(msgspec.Struct, frozen=True):
+class ResourceDefinition(msgspec.Struct, frozen=True):
     """A resource definition from a template.
 
     `condition` decides whether the resource exists. `external_id` names an existing object that the
@@ -84,7 +92,7 @@ class Template(msgspec.Struct, frozen=True):
     parameters: dict[str, dict[str, Any]] = {}
     parameter_groups: list[dict[str, Any]] = []
     conditions: dict[str, Any] = {}
-    resources: dict[str, Definition] = {}
+    resources: dict[str, ResourceDefinition] = {}
     outputs: dict[str, Output] = {}
     mappings: dict[str, Any] = {}
 
@@ -139,11 +147,11 @@ def load_document(
             f"the {label} is larger than {TEXT_BYTES_MAX} bytes", kind="RequestLimitExceeded"
         )
     # Estimate the node count first, because parsing nodes is the slowest step.
-    if sum(map(text.count, BEFORE_NODES)) > 2 * NODES_MAX:
+    if sum(map(text.count, NODE_PREFIXES)) > 2 * NODES_MAX:
         raise TemplateFault(f"the {label} is too large or too deep")
     try:
         _check_text_limits(text, label)
-        loader = _Loader if VERSION in text else _TagLoader
+        loader = _Loader if VERSION_KEY in text else _TagLoader
         document = yaml.load(text, loader)  # noqa: S506 - both loaders are safe
     except (yaml.YAMLError, ValueError, RecursionError) as error:
         detail = " ".join(str(error).split())
@@ -206,10 +214,10 @@ def did_you_mean(name: str, known_names: Collection[str]) -> str:
 
     Long names are skipped, because comparing them takes quadratic time.
     """
-    if len(name) > COMPARED_CHARS_MAX:
+    if len(name) > SUGGESTION_CHARS_MAX:
         return ""
-    candidates = [candidate for candidate in known_names if len(candidate) <= COMPARED_CHARS_MAX][
-        :COMPARED_MAX
+    candidates = [candidate for candidate in known_names if len(candidate) <= SUGGESTION_CHARS_MAX][
+        :SUGGESTION_CANDIDATES_MAX
     ]
     matches = difflib.get_close_matches(name, candidates, 1)
     return f"{SUGGESTION_PREFIX}{matches[0]}?)" if matches else ""
@@ -234,17 +242,17 @@ def parse_template(raw: Mapping[str, Any]) -> Template:
     Raises:
         TemplateFault: The template is invalid.
     """
-    declared = str(raw.get(VERSION, ""))
+    declared = str(raw.get(VERSION_KEY, ""))
     version = ALIASES.get(declared, declared)
     if version not in VERSIONS:
-        if VERSION not in raw:
-            raise TemplateFault(f"the key {VERSION} is missing", kind="InvalidTemplateVersion")
+        if VERSION_KEY not in raw:
+            raise TemplateFault(f"the key {VERSION_KEY} is missing", kind="InvalidTemplateVersion")
         supported = ", ".join((*VERSIONS, *ALIASES))
         text = (
             f'The template version is invalid: "{declared}" is not one of '
             f"{supported}{did_you_mean(declared, VERSIONS)}"
         )
-        raise TemplateFault(text, VERSION, kind="InvalidTemplateVersion")
+        raise TemplateFault(text, VERSION_KEY, kind="InvalidTemplateVersion")
     for name in raw:
         if name not in SECTIONS or (name == "conditions" and version < CONDITIONS_SINCE):
             text = f"The template section is invalid: {name}{did_you_mean(str(name), SECTIONS)}"
@@ -302,7 +310,7 @@ def _groups(raw: Any, parameters: Collection[str]) -> list[dict[str, Any]]:
     return raw
 
 
-def _definition(name: str, value: Any, version: str) -> Definition:
+def _definition(name: str, value: Any, version: str) -> ResourceDefinition:
     path = f"resources.{name}"
     raw = section(value, path)
     if "/" in name or not name:
@@ -318,7 +326,7 @@ def _definition(name: str, value: Any, version: str) -> Definition:
     if not isinstance(depends_on, list) or not all(isinstance(item, str) for item in depends_on):
         raise TemplateFault("expected a name or a list of names", f"{path}.depends_on")
     policy = raw.get("deletion_policy")
-    return Definition(
+    return ResourceDefinition(
         name,
         raw["type"],
         section(raw.get("properties"), f"{path}.properties"),
@@ -334,9 +342,9 @@ def _definition(name: str, value: Any, version: str) -> Definition:
 def policy_of(value: Any, path: str) -> str:
     """Return the canonical name of a deletion policy, or raise TemplateFault."""
     name = str(value or "Delete")
-    if name.lower() not in POLICIES:
+    if name.lower() not in DELETION_POLICIES:
         raise TemplateFault(f'"{name[:80]}" is not one of Delete, Retain, Snapshot', path)
-    return POLICIES[name.lower()]
+    return DELETION_POLICIES[name.lower()]
 
 
 def _output(name: str, value: Any, version: str) -> Output:
@@ -354,7 +362,7 @@ def _output(name: str, value: Any, version: str) -> Output:
     return Output(name, raw["value"], str(raw.get("description") or ""), raw.get("condition"))
 
 
-def check_depends_on(resources: Mapping[str, Definition]) -> None:
+def check_depends_on(resources: Mapping[str, ResourceDefinition]) -> None:
     """Raise TemplateFault if `depends_on` names a resource that is not defined."""
     for resource in resources.values():
         for dependency in resource.depends_on:

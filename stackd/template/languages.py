@@ -10,7 +10,7 @@ from stackd.cloudformation import functions as amazon_functions
 from stackd.cloudformation import template as amazon
 from stackd.cloudformation.names import aws_pseudo_parameters
 from stackd.template import functions, hot
-from stackd.template.hot import VERSION, Template
+from stackd.template.hot import VERSION_KEY, Template
 from stackd.template.resolver import Function, TemplateVersion
 
 # CloudFormation functions that early HOT versions had, each with the version that removed it.
@@ -23,7 +23,7 @@ CFN_FUNCTIONS_REMOVED_IN = {
 
 def parse_template(raw: Mapping[str, Any]) -> Template:
     """Parse a loaded HOT or CloudFormation document, or raise TemplateFault."""
-    if VERSION not in raw and amazon.is_amazon(raw):
+    if VERSION_KEY not in raw and amazon.is_cloudformation(raw):
         return amazon.parse_template(raw)
     return hot.parse_template(raw)
 
@@ -49,6 +49,12 @@ def template_version(version: str) -> TemplateVersion:
     )
 
 
-def pseudo_parameters_in(version: str, pseudo_parameters: Mapping[str, Any], region: str) -> Mapping[str, Any]:
+def pseudo_parameters_in(
+    version: str, pseudo_parameters: Mapping[str, Any], region: str
+) -> Mapping[str, Any]:
     """Return the pseudo parameters (`stacks.pseudo_parameters`) under this format's names."""
-    return aws_pseudo_parameters(pseudo_parameters, region) if version in amazon.VERSIONS.values() else pseudo_parameters
+    return (
+        aws_pseudo_parameters(pseudo_parameters, region)
+        if version in amazon.VERSIONS.values()
+        else pseudo_parameters
+    )

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from stackd.cloudformation.template import AMAZON, VERSIONS
+from stackd.cloudformation.template import AWS_VERSION_KEY, VERSIONS
 from stackd.fault import TemplateFault
 from stackd.template.hot import Template, did_you_mean, section
 from stackd.template.pattern import matches_pattern
@@ -66,7 +66,9 @@ def _constraint_error(template: Template, kind: str, part: str, argument: Any, p
         return f'"{part}" is not a valid constraint{did_you_mean(part, CONSTRAINTS)}'
     # CloudFormation allows this.
     applies_to_items = (kind, part) == ("comma_delimited_list", "allowed_pattern")
-    if kind not in CONSTRAINTS[part] and not (applies_to_items and template.version == VERSIONS[AMAZON]):
+    if kind not in CONSTRAINTS[part] and not (
+        applies_to_items and template.version == VERSIONS[AWS_VERSION_KEY]
+    ):
         return f"{part} is not a valid constraint for type {kind}"
     match part:
         case "allowed_values" if not isinstance(argument, list):
@@ -83,13 +85,13 @@ def _constraint_error(template: Template, kind: str, part: str, argument: Any, p
                 return "a length must be a whole number"
         case "modulo":
             if section(argument, path).keys() != {"step", "offset"} or any(
-                number % 1 for number in _steps(argument, path)
+                number % 1 for number in _step_and_offset(argument, path)
             ):
                 return (
                     "a modulo constraint must have step and offset, both whole numbers, and "
                     "no other keys"
                 )
-            step, offset = _steps(argument, path)
+            step, offset = _step_and_offset(argument, path)
             if not step or offset % step != offset:
                 return "the offset must be between 0 (inclusive) and the step (exclusive)"
     return ""
@@ -160,13 +162,13 @@ def convert_value(schema: Mapping[str, Any], value: Any, path: str) -> Any:
     Raises:
         TemplateFault: The value has the wrong type or violates a constraint.
     """
-    typed_value = _typed(str(schema["type"]), value, path)
+    typed_value = _convert_type(str(schema["type"]), value, path)
     for constraint in schema.get("constraints") or ():
-        _constrain(str(schema["type"]), section(constraint, path), typed_value, path)
+        _check_constraint(str(schema["type"]), section(constraint, path), typed_value, path)
     return typed_value
 
 
-def _typed(kind: str, value: Any, path: str) -> Any:
+def _convert_type(kind: str, value: Any, path: str) -> Any:
     match kind:
         case "string":
             if isinstance(value, (dict, list)):
@@ -205,14 +207,14 @@ def _typed(kind: str, value: Any, path: str) -> Any:
 def range_bounds(bounds: Mapping[str, Any], path: str) -> list[Any]:
     """Return `min` and `max` as numbers, with None for an omitted bound."""
     both = bounds.get("min"), bounds.get("max")
-    return [bound if bound is None else _typed("number", bound, path) for bound in both]
+    return [bound if bound is None else _convert_type("number", bound, path) for bound in both]
 
 
-def _steps(modulo: Mapping[str, Any], path: str) -> list[Any]:
-    return [_typed("number", modulo[part], path) for part in ("step", "offset")]
+def _step_and_offset(modulo: Mapping[str, Any], path: str) -> list[Any]:
+    return [_convert_type("number", modulo[part], path) for part in ("step", "offset")]
 
 
-def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, path: str) -> None:
+def _check_constraint(kind: str, constraint: Mapping[str, Any], value: Any, path: str) -> None:
     """Raise TemplateFault if `value` violates the constraint.
 
     `stackd.custom_constraints` checks `custom_constraint` separately.
@@ -225,7 +227,9 @@ def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, path: str) 
 
     if (allowed := constraint.get("allowed_values")) is not None:
         item_type = "string" if kind == "comma_delimited_list" else kind
-        allowed_texts = {str(_typed(item_type, allowed_value, path)) for allowed_value in allowed}
+        allowed_texts = {
+            str(_convert_type(item_type, allowed_value, path)) for allowed_value in allowed
+        }
         for item in items:
             if str(item) not in allowed_texts and item not in allowed:
                 raise refuse(f'"{item}" is not an allowed value {allowed}')
@@ -243,6 +247,6 @@ def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, path: str) 
         if len(value) < (low or 0) or (high is not None and len(value) > high):
             raise refuse(f"length ({len(value)}) is out of range (min: {low}, max: {high})")
     if modulo := constraint.get("modulo"):
-        step, offset = _steps(modulo, path)
+        step, offset = _step_and_offset(modulo, path)
         if value % step != offset:
             raise refuse(f"{value} is not a multiple of {step} with an offset of {offset}")

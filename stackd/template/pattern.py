@@ -14,14 +14,14 @@ import re2
 from stackd.fault import TemplateFault
 
 COMPILED_BYTES_MAX = 1 << 20
-AHEAD = ("?=", "?!")
+LOOKAHEAD_PREFIXES = ("?=", "?!")
 # Length limit for a pattern with lookahead, which is scanned several times.
-AHEAD_CHARS_MAX = 500
+LOOKAHEAD_CHARS_MAX = 500
 # An escape, a character class or one character.
-PIECE = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|.", re.DOTALL)
+TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|.", re.DOTALL)
 ESCAPE = re.compile(r"\\(?:u([0-9a-fA-F]{4})|.)", re.DOTALL)
 DEPTH_MAX = 5  # Maximum nesting of groups around a lookahead.
-REPEATS = ("*", "+", "?", "{")
+QUANTIFIERS = ("*", "+", "?", "{")
 
 
 def matches_pattern(pattern: str, text: str, path: str) -> bool:
@@ -30,9 +30,12 @@ def matches_pattern(pattern: str, text: str, path: str) -> bool:
     Raises:
         TemplateFault: The pattern is invalid or unsupported.
     """
-    if not any(f"({prefix}" in pattern for prefix in AHEAD) or len(pattern) > AHEAD_CHARS_MAX:
+    if (
+        not any(f"({prefix}" in pattern for prefix in LOOKAHEAD_PREFIXES)
+        or len(pattern) > LOOKAHEAD_CHARS_MAX
+    ):
         return _compiled(pattern, path).fullmatch(text) is not None
-    for alternative in _alternatives(_without_idle(pattern)):
+    for alternative in _alternatives(_without_optional_lookaheads(pattern)):
         is_satisfied, rest = _match_lookaheads(alternative, text, path)
         if _compiled(rest, path).fullmatch(text) is not None and is_satisfied:
             return True
@@ -59,13 +62,13 @@ def _match_lookaheads(pattern: str, text: str, path: str, depth: int = 0) -> tup
     """Return whether all leading lookaheads match, and the rest of the pattern."""
     is_satisfied = True
     while (pattern := pattern.removeprefix("^")).startswith("("):
-        inner, rest = _group(pattern)
-        if rest.startswith(REPEATS) or depth == DEPTH_MAX:
+        inner, rest = _split_group(pattern)
+        if rest.startswith(QUANTIFIERS) or depth == DEPTH_MAX:
             break
-        if inner.startswith(AHEAD):
+        if inner.startswith(LOOKAHEAD_PREFIXES):
             is_match = _compiled(inner[2:], path).match(text) is not None
             is_satisfied &= is_match == inner.startswith("?=")
-        elif any(f"({prefix}" in inner for prefix in AHEAD):
+        elif any(f"({prefix}" in inner for prefix in LOOKAHEAD_PREFIXES):
             choices = _alternatives(inner.removeprefix("?:"))
             results = [_match_lookaheads(choice, text, path, depth + 1) for choice in choices]
             if any(remainder for _, remainder in results):  # The group also consumes text.
@@ -77,10 +80,10 @@ def _match_lookaheads(pattern: str, text: str, path: str, depth: int = 0) -> tup
     return is_satisfied, pattern
 
 
-def _group(pattern: str) -> tuple[str, str]:
+def _split_group(pattern: str) -> tuple[str, str]:
     """Split a pattern into the contents of its leading group and the remainder."""
     depth = 0
-    for token in PIECE.finditer(pattern):
+    for token in TOKEN.finditer(pattern):
         depth += {"(": 1, ")": -1}.get(token[0], 0)
         if not depth:
             return pattern[1 : token.start()], pattern[token.end() :]
@@ -90,7 +93,7 @@ def _group(pattern: str) -> tuple[str, str]:
 def _alternatives(pattern: str) -> list[str]:
     """Split a pattern into its top-level alternatives."""
     alternatives, depth = [""], 0
-    for token in PIECE.finditer(pattern):
+    for token in TOKEN.finditer(pattern):
         depth += {"(": 1, ")": -1}.get(token[0], 0)
         if token[0] == "|" and not depth:
             alternatives.append("")
@@ -99,11 +102,11 @@ def _alternatives(pattern: str) -> list[str]:
     return alternatives
 
 
-def _without_idle(pattern: str) -> str:
+def _without_optional_lookaheads(pattern: str) -> str:
     """Remove lookaheads that may match zero times, because they have no effect."""
     position = 0
     while (position := pattern.find("(?=", position)) >= 0:
-        _, rest = _group(pattern[position:])
+        _, rest = _split_group(pattern[position:])
         if rest.startswith(("*", "?")):
             pattern = pattern[:position] + rest[1:]
         else:

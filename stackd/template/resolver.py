@@ -117,7 +117,7 @@ class Resolver:
     def __init__(self, scope: Scope, version: TemplateVersion) -> None:
         self.scope = scope
         self._version = version
-        self.chars = 0
+        self.charged_chars = 0
 
     def value(self, raw: Any, location: str) -> Any:
         """Return `raw` with all functions resolved, or raise TemplateFault."""
@@ -125,13 +125,15 @@ class Resolver:
             function = self.function(raw, location)
             if function is not None:
                 name, argument = next(iter(raw.items()))
-                return self.bounded(function(self, argument, f"{location}.{name}"), location)
+                return self.charge_result(function(self, argument, f"{location}.{name}"), location)
             resolved_map = {
                 name: self.value(item, f"{location}.{name}") for name, item in raw.items()
             }
             return {name: item for name, item in resolved_map.items() if item is not OMITTED}
         if isinstance(raw, list):
-            resolved_list = [self.value(item, f"{location}[{index}]") for index, item in enumerate(raw)]
+            resolved_list = [
+                self.value(item, f"{location}[{index}]") for index, item in enumerate(raw)
+            ]
             return [item for item in resolved_list if item is not OMITTED]
         return raw
 
@@ -153,7 +155,7 @@ class Resolver:
             name
         )  # A function of a later version is plain data in earlier versions.
 
-    def bounded(self, result: Any, location: str) -> Any:
+    def charge_result(self, result: Any, location: str) -> Any:
         """Charge `result` to the size budget and return it.
 
         Functions can turn a small input into a huge output.
@@ -161,13 +163,13 @@ class Resolver:
         Raises:
             TemplateFault: The budget is exceeded.
         """
-        self.count(STEP_CHARS + json_size(result), location)
+        self.charge(STEP_CHARS + json_size(result), location)
         return result
 
-    def count(self, chars: int, location: str) -> None:
+    def charge(self, chars: int, location: str) -> None:
         """Charge `chars` to the size budget, and raise TemplateFault if it is exceeded."""
-        self.chars += chars
-        if self.chars > RESULT_CHARS_MAX:
+        self.charged_chars += chars
+        if self.charged_chars > RESULT_CHARS_MAX:
             raise TemplateFault("the template's functions produce too much data", location)
 
     def text(self, raw: Any, location: str) -> Any:
@@ -257,11 +259,11 @@ def json_size(value: Any) -> int:
     return size
 
 
-def part_of(value: Any, path: Sequence[Any], count: Callable[[int, str], None]) -> Any:
+def value_at_path(value: Any, path: Sequence[Any], count: Callable[[int, str], None]) -> Any:
     """Return the part of `value` at a path of keys and indexes, or None.
 
     Strings on the path are decoded as JSON, and the cost is charged to `count` (see
-    `Resolver.count`).
+    `Resolver.charge`).
     """
     for step in path:
         if value is UNKNOWN:

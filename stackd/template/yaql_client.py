@@ -20,7 +20,7 @@ from core.errors import Unavailable
 from stackd.fault import TemplateFault
 from stackd.template.resolver import UNKNOWN
 
-TEMPLATE_S = 3.0  # CPU seconds for all expressions of one template.
+TEMPLATE_CPU_S = 3.0  # CPU seconds for all expressions of one template.
 PROGRAM = (sys.executable, "-sP", str(Path(__file__).with_name("yaql_process.py")))
 ENVIRONMENT = {"PYTHONHASHSEED": "0"}  # Gives sets the same order in every process.
 
@@ -30,7 +30,7 @@ class _Process:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._running: subprocess.Popen[bytes] | None = None
+        self._child: subprocess.Popen[bytes] | None = None
 
     def request(self, line: bytes) -> tuple[bytes, float]:
         """Send a request line and return the response and the CPU seconds used.
@@ -49,12 +49,12 @@ class _Process:
         raise Unavailable("NoProcess", "the yaql process is not responding")
 
     def _exchange(self, line: bytes) -> tuple[bytes, float]:
-        if self._running is None:
+        if self._child is None:
             pipe = subprocess.PIPE
-            self._running = subprocess.Popen(  # noqa: S603 - fixed command
+            self._child = subprocess.Popen(  # noqa: S603 - fixed command
                 PROGRAM, stdin=pipe, stdout=pipe, env=ENVIRONMENT, cwd="/"
             )
-        stdin, stdout = self._running.stdin, self._running.stdout
+        stdin, stdout = self._child.stdin, self._child.stdout
         assert stdin is not None
         assert stdout is not None
         stdin.write(line)
@@ -63,7 +63,7 @@ class _Process:
 
     def close(self) -> None:
         """Kill the subprocess if it is running."""
-        running, self._running = self._running, None
+        running, self._child = self._child, None
         if running is not None:
             with contextlib.suppress(BrokenPipeError), running:
                 running.kill()
@@ -73,18 +73,18 @@ PROCESS = _Process()
 atexit.register(PROCESS.close)
 
 
-class Expressions:
+class YaqlEvaluator:
     """Evaluator for one template's expressions, with a shared CPU time budget.
 
     Calls block, so they must not run on the event loop.
     """
 
-    def __init__(self, left_s: float = TEMPLATE_S) -> None:
+    def __init__(self, left_s: float = TEMPLATE_CPU_S) -> None:
         self._left_s = left_s
-        self._answers: dict[str, bytes] = {}
+        self._responses: dict[str, bytes] = {}
 
     @property
-    def is_spent(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether the time budget is exhausted."""
         return self._left_s <= 0
 
@@ -97,15 +97,17 @@ class Expressions:
         """
         request = {"expression": expression} | ({} if data is UNKNOWN else {"data": data})
         key = json.dumps(request)
-        if key not in self._answers and self._left_s > 0:
+        if key not in self._responses and self._left_s > 0:
             line = json.dumps({**request, "left_s": max(self._left_s, 0.001)})
-            self._answers[key], used_s = PROCESS.request(f"{line}\n".encode())
+            self._responses[key], used_s = PROCESS.request(f"{line}\n".encode())
             self._left_s -= used_s
         try:
-            response = json.loads(self._answers.get(key, b""))
+            response = json.loads(self._responses.get(key, b""))
         except ValueError:
             self._left_s = 0
-            raise TemplateFault("evaluating the template's expressions timed out", location) from None
+            raise TemplateFault(
+                "evaluating the template's expressions timed out", location
+            ) from None
         if "error" in response:
             raise TemplateFault(f"Bad expression: {response['error']}", location)
         return UNKNOWN if data is UNKNOWN else response["value"]

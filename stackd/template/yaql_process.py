@@ -21,7 +21,7 @@ import yaql
 # The same limits as in Heat.
 LIMITS = {"yaql.limitIterators": 200, "yaql.memoryQuota": 10_000}
 MEMORY_BYTES = 256 << 20
-ANSWER_CHARS_MAX = 1 << 20
+RESPONSE_CHARS_MAX = 1 << 20
 IDLE_S = 30  # The process exits after this idle time.
 NOBODY_UID = 65_534
 # Loads the modules that the sandbox could not open later.
@@ -40,20 +40,20 @@ def handle_request(engine: Any, context: Any) -> str:
         value = (
             statement.evaluate({"data": request["data"]}, context) if "data" in request else None
         )
-        text = json.dumps({"value": value}, allow_nan=False, default=_plain)
+        text = json.dumps({"value": value}, allow_nan=False, default=_to_json)
         # Reject lone surrogates.
-        json.dumps(value, ensure_ascii=False, default=_plain).encode()
+        json.dumps(value, ensure_ascii=False, default=_to_json).encode()
     except Exception as error:
         reason = str(error)[:200].encode(errors="replace").decode()
         return json.dumps({"error": reason or type(error).__name__})
     return (
         text
-        if len(text) <= ANSWER_CHARS_MAX
+        if len(text) <= RESPONSE_CHARS_MAX
         else json.dumps({"error": "the result of the expression is too long"})
     )
 
 
-def _plain(value: Any) -> Any:
+def _to_json(value: Any) -> Any:
     return sorted(value, key=repr) if isinstance(value, (set, frozenset)) else str(value)
 
 

@@ -17,15 +17,15 @@ from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
-from stackd.resources.nested import File, Nested
-from stackd.resources.registry import check, properties_of, resource_type_of
+from stackd.resources.nested import NestedStack, TemplateResource
+from stackd.resources.registry import resolve_resource, resource_type_of, validate_resources
 from stackd.service import Service
 from stackd.template import parameters
-from stackd.template.definition import LATER, ResolvedTemplate, StackDefinition
+from stackd.template.definition import MORE_ATTRIBUTES_LATER, ResolvedTemplate, StackDefinition
 from stackd.template.hot import RESOURCES_MAX, load_document
 from stackd.template.languages import parse_template
 from stackd.template.resolver import UNKNOWN, has_unknown, json_size
-from stackd.template.yaql_client import Expressions
+from stackd.template.yaql_client import YaqlEvaluator
 from stackd.validation.outline import PLACEHOLDER_ID
 
 STACKS_MAX = 200  # Nested stacks inspected per request.
@@ -33,11 +33,11 @@ CHARS_MAX = 1 << 20  # Total size of their templates and function results.
 # Total size of the files and environments, which each nested stack reads again.
 READ_CHARS_MAX = 64 << 20
 EXPRESSIONS_S = 1.0  # Time budget for the expressions of all nested stacks.
-CONDITIONS = ("conditions", "Conditions", "condition")
-IFS = ("if", "Fn::If")
+CONDITION_KEYS = ("conditions", "Conditions", "condition")
+IF_FUNCTIONS = ("if", "Fn::If")
 
 
-def check_all(service: Service, stack: Row, resolved: ResolvedTemplate) -> None:
+def validate_tree(service: Service, stack: Row, resolved: ResolvedTemplate) -> None:
     """Validate the resources of a stack and of all its nested stacks.
 
     Raises:
@@ -52,16 +52,21 @@ def validate(
     """Validate nested stacks only to the depth that Heat's validation does.
 
     Each referenced file must be a template that declares the parameters passed to it. The result
-    and errors are those of `registry.check`.
+    and errors are those of `registry.validate_resources`.
     """
-    ignored_errors = check(resolved, warning_codes)
+    ignored_errors = validate_resources(resolved, warning_codes)
     template_in = functools.cache(lambda text: parse_template(load_document(text)))
-    for path, resource_type, context in _nested_resources(service, stack, resolved, but=ignored_errors):
-        if isinstance(resource_type, File):
+    for path, resource_type, context in _nested_resources(
+        service, stack, resolved, but=ignored_errors
+    ):
+        if isinstance(resource_type, TemplateResource):
             try:
-                template = template_in(resource_type.text(context))
+                template = template_in(resource_type.template_text(context))
                 parameters.values(
-                    template, resource_type.parameter_values(context), {}, unknown=template.parameters
+                    template,
+                    resource_type.parameter_values(context),
+                    {},
+                    unknown=template.parameters,
                 )
             except TemplateFault as error:
                 raise _prefix_error(path, error) from None
@@ -70,15 +75,15 @@ def validate(
 
 def _nested_resources(
     service: Service, stack: Row, resolved: ResolvedTemplate, but: Collection[str] = ()
-) -> Iterator[tuple[str, Nested, ResourceContext]]:
+) -> Iterator[tuple[str, NestedStack, ResourceContext]]:
     """Yield the template path, type and context of each nested stack resource."""
     resolved.reset_budget(resolved.evaluate)
     for name, resource in resolved.resources.items():
         type_name = resolved.environment.type_of(name, resource.type)
-        if name in but or not isinstance(resource_type_of(type_name, name), Nested):
+        if name in but or not isinstance(resource_type_of(type_name, name), NestedStack):
             continue
-        _, resource_type, properties = properties_of(resolved, name)
-        assert isinstance(resource_type, Nested), "external_id is rejected for nested stacks"
+        _, resource_type, properties = resolve_resource(resolved, name)
+        assert isinstance(resource_type, NestedStack), "external_id is rejected for nested stacks"
         row: Row = {
             "id": PLACEHOLDER_ID,
             "name": name,
@@ -86,7 +91,7 @@ def _nested_resources(
             "resolved_type": type_name,
         }
         row |= {"physical_id": None, "data": {}}
-        path = f"resources.{name}<{type_name if isinstance(resource_type, File) else 'nested_stack'}>"
+        path = f"resources.{name}<{type_name if isinstance(resource_type, TemplateResource) else 'nested_stack'}>"
         yield path, resource_type, ResourceContext(service, stack, row, properties)
 
 
@@ -98,30 +103,32 @@ class _TreeValidator:
         )
         self._stacks_left = min(STACKS_MAX, READ_CHARS_MAX // read_chars)
         self._resources_left, self._chars_left = RESOURCES_MAX, CHARS_MAX
-        self._evaluate = Expressions(EXPRESSIONS_S)
+        self._evaluate = YaqlEvaluator(EXPRESSIONS_S)
 
     def check(self, stack: Row, resolved: ResolvedTemplate, depth: int) -> None:
         """Validate a stack recursively, raising TemplateFault for the first error."""
-        check(resolved, is_within=bool(depth))
+        validate_resources(resolved, is_within=bool(depth))
         self._chars_left -= resolved.output_size if depth else 0
         for path, resource_type, context in _nested_resources(self._service, stack, resolved):
             try:
                 self._check_nested(resource_type, context, depth + 1)
             except Refused as error:
                 # At creation, each nested stack gets its own time budget.
-                if not self._evaluate.is_spent:
+                if not self._evaluate.is_exhausted:
                     raise _prefix_error(path, error) from None
 
-    def _check_nested(self, resource_type: Nested, context: ResourceContext, depth: int) -> None:
+    def _check_nested(
+        self, resource_type: NestedStack, context: ResourceContext, depth: int
+    ) -> None:
         if depth > stacks.DEPTH_MAX:
             text = f"Recursion depth exceeds {stacks.DEPTH_MAX}."
             raise TemplateFault(text, kind="RequestLimitExceeded")
-        if isinstance(resource_type, File):
-            resource_type.text(context)
+        if isinstance(resource_type, TemplateResource):
+            resource_type.template_text(context)
         left = min(self._stacks_left, self._resources_left, self._chars_left)
-        if left <= 0 or self._evaluate.is_spent:
+        if left <= 0 or self._evaluate.is_exhausted:
             return
-        definition = resource_type.sample(context)
+        definition = resource_type.sample_definition(context)
         if definition is None:
             return
         self._stacks_left -= 1
@@ -131,16 +138,24 @@ class _TreeValidator:
         )
         values = definition.environment.parameters
         unknown_names = {name for name, value in values.items() if has_unknown(value)}
-        if not {*unknown_names, LATER}.isdisjoint(_condition_strings(definition.template)):
+        if not {*unknown_names, MORE_ATTRIBUTES_LATER}.isdisjoint(
+            _condition_strings(definition.template)
+        ):
             parse_template(definition.template)
             return  # Its resources depend on values that are not known yet.
         environment = msgspec.structs.replace(
             definition.environment, parameters=values | dict.fromkeys(unknown_names, "")
         )
         definition = msgspec.structs.replace(definition, files=self._files, environment=environment)
-        nested = {**context.stack, "name": context.generated_name(), "definition": _as_stored(definition)}
-        pseudo_parameters = {**stacks.pseudo_parameters(nested), LATER: UNKNOWN}
-        resolved = ResolvedTemplate(definition, pseudo_parameters, evaluate=self._evaluate, unknown=unknown_names)
+        nested = {
+            **context.stack,
+            "name": context.generated_name(),
+            "definition": _as_stored(definition),
+        }
+        pseudo_parameters = {**stacks.pseudo_parameters(nested), MORE_ATTRIBUTES_LATER: UNKNOWN}
+        resolved = ResolvedTemplate(
+            definition, pseudo_parameters, evaluate=self._evaluate, unknown=unknown_names
+        )
         self._resources_left -= len(resolved.template.resources)
         self.check(nested, resolved, depth)
 
@@ -151,7 +166,7 @@ def _unknown_as_parameter(value: Any) -> Any:
         return {name: _unknown_as_parameter(item) for name, item in value.items()}
     if isinstance(value, list):
         return [_unknown_as_parameter(item) for item in value]
-    return {"get_param": LATER} if value is UNKNOWN else value
+    return {"get_param": MORE_ATTRIBUTES_LATER} if value is UNKNOWN else value
 
 
 def _as_stored(definition: StackDefinition) -> Row:
@@ -178,8 +193,8 @@ def _condition_strings(raw: Any, *, is_within: bool = False) -> Iterator[str]:
             yield from _condition_strings(item, is_within=is_within)
     elif isinstance(raw, dict):
         for key, item in raw.items():
-            if key in IFS and isinstance(item, list):
+            if key in IF_FUNCTIONS and isinstance(item, list):
                 yield from _condition_strings(item[:1], is_within=True)
                 yield from _condition_strings(item[1:], is_within=is_within)
             else:
-                yield from _condition_strings(item, is_within=is_within or key in CONDITIONS)
+                yield from _condition_strings(item, is_within=is_within or key in CONDITION_KEYS)

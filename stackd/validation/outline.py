@@ -14,8 +14,8 @@ from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
-from stackd.resources.nested import POLICY, SIZES, File, Nested
-from stackd.resources.registry import properties_of
+from stackd.resources.nested import SIZE_PROPERTIES, UPDATE_POLICY, NestedStack, TemplateResource
+from stackd.resources.registry import resolve_resource
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import RESOURCES_MAX
@@ -23,7 +23,14 @@ from stackd.template.languages import parse_template
 from stackd.template.resolver import RESULT_CHARS_MAX, UNKNOWN, has_unknown, json_size
 from stackd.validation.preview import to_preview_value
 
-STRUCTURAL_PROPERTIES = (*SIZES, "parameters", "resource", "resource_def", "resources", "servers")
+STRUCTURAL_PROPERTIES = (
+    *SIZE_PROPERTIES,
+    "parameters",
+    "resource",
+    "resource_def",
+    "resources",
+    "servers",
+)
 PLACEHOLDER_ID = "None"  # Placeholder ID of a stack that does not exist.
 CHARS_MAX = (
     4 * RESULT_CHARS_MAX
@@ -39,18 +46,23 @@ class ResourceBudget:
     """
 
     def __init__(self) -> None:
-        self._left, self._written = RESOURCES_MAX, 0
-        self._taken: list[ResolvedTemplate] = []
+        self._resources_left, self._property_chars = RESOURCES_MAX, 0
+        self._templates: list[ResolvedTemplate] = []
 
     def charge(self, resolved: ResolvedTemplate) -> None:
         """Charge one stack to the budget, and raise TemplateFault if it is exceeded."""
-        self._left -= len(resolved.resources)
-        if self._left < 0:
+        self._resources_left -= len(resolved.resources)
+        if self._resources_left < 0:
             text = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
             raise TemplateFault(text, kind="RequestLimitExceeded")
-        self._taken.append(resolved)
-        self._written += json_size([resource.properties for resource in resolved.resources.values()])
-        if self._written + sum(template.output_size for template in self._taken) > CHARS_MAX:
+        self._templates.append(resolved)
+        self._property_chars += json_size(
+            [resource.properties for resource in resolved.resources.values()]
+        )
+        if (
+            self._property_chars + sum(template.output_size for template in self._templates)
+            > CHARS_MAX
+        ):
             text = "The nested stacks contain too much data for one response."
             raise TemplateFault(text, kind="RequestLimitExceeded")
 
@@ -62,8 +74,10 @@ def resolve_nested(
 
     Return None if the resource is not a nested stack or its template cannot be resolved yet.
     """
-    type_name, resource_type, properties = properties_of(resolved, name)
-    if not isinstance(resource_type, Nested) or _has_unknown_structure(resource_type, properties):
+    type_name, resource_type, properties = resolve_resource(resolved, name)
+    if not isinstance(resource_type, NestedStack) or _has_unknown_structure(
+        resource_type, properties
+    ):
         return None
     row: Row = {
         "id": PLACEHOLDER_ID,
@@ -90,18 +104,21 @@ def resolve_nested(
             "definition": msgspec.to_builtins(definition),
         }
         return nested, ResolvedTemplate(
-            definition, stacks.pseudo_parameters(nested), evaluate=resolved.evaluate, unknown=unknown_names
+            definition,
+            stacks.pseudo_parameters(nested),
+            evaluate=resolved.evaluate,
+            unknown=unknown_names,
         )
     except TemplateFault:
         return None
 
 
-def _has_unknown_structure(resource_type: Nested, properties: Row) -> bool:
+def _has_unknown_structure(resource_type: NestedStack, properties: Row) -> bool:
     """Return True if a property that determines the nested template is not known yet."""
-    if isinstance(resource_type, File):  # Its properties are only parameter values.
+    if isinstance(resource_type, TemplateResource):  # Its properties are only parameter values.
         return False
     return any(properties.get(name) is UNKNOWN for name in STRUCTURAL_PROPERTIES) or has_unknown(
-        [properties.get(POLICY), properties.get("rolling_updates")]
+        [properties.get(UPDATE_POLICY), properties.get("rolling_updates")]
     )
 
 
@@ -135,7 +152,7 @@ def _outline(
         if nested is not None:
             entries.append(_outline(service, *nested, name, budget, depth - 1))
             continue
-        _, resource_type, properties = properties_of(resolved, name)
+        _, resource_type, properties = resolve_resource(resolved, name)
         identity = {
             "stack_name": stack["name"],
             "stack_id": PLACEHOLDER_ID,

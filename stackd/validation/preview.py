@@ -8,15 +8,15 @@ from typing import Any
 
 from core.sql.rows import Row
 from stackd.db.stacks import COMPLETE, FAILED, INIT, NEEDS_UPDATE
-from stackd.resources.nested import Nested
+from stackd.resources.nested import NestedStack
 from stackd.resources.registry import (
     check_external,
     check_supported,
     plan_update,
-    properties_of,
+    resolve_resource,
     resource_type_of,
 )
-from stackd.template.definition import LATER, ResolvedTemplate
+from stackd.template.definition import MORE_ATTRIBUTES_LATER, ResolvedTemplate
 from stackd.template.resolver import UNKNOWN
 
 Changes = dict[str, list[dict[str, Any]]]  # Resources grouped by the kind of change.
@@ -59,7 +59,11 @@ def record_prediction(resolved: ResolvedTemplate, row: Row, attributes: Row) -> 
         resource_type_of(row["resolved_type"], row["name"]),
         {**row, "attributes": attributes},
     )
-    data = {"reference": resource_type.reference(after)} if isinstance(resource_type, Nested) else row["data"]
+    data = (
+        {"reference": resource_type.reference(after)}
+        if isinstance(resource_type, NestedStack)
+        else row["data"]
+    )
     resolved.add_resource_data([{**after, "status": COMPLETE, "data": data}])
 
 
@@ -68,7 +72,7 @@ def steps(
     resource_rows: Iterable[Row],
     result: Changes,
     live: Mapping[str, Row] | None,
-) -> Iterator[tuple[Row, Nested, dict[str, Any]]]:
+) -> Iterator[tuple[Row, NestedStack, dict[str, Any]]]:
     """Fill `result` as `changes` does, yielding each nested stack updated in place.
 
     The caller may inspect that stack and call `record_prediction` before resuming. `live` holds the
@@ -78,7 +82,7 @@ def steps(
     current = {row["name"]: row for row in resource_rows if not row["replaced"]}
     result |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}
     for name in graphlib.TopologicalSorter(resolved.dependencies).static_order():
-        type_name, resource_type, after = properties_of(resolved, name)
+        type_name, resource_type, after = resolve_resource(resolved, name)
         row, entry = (
             current.get(name),
             {"resource_name": name, "resource_type": resolved.resources[name].type},
@@ -89,26 +93,42 @@ def steps(
         check_external(type_name, row)
         entry |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
         observed = (live or {}).get(row["id"], {})
-        in_place, property_changes = plan_update(row, type_name, after, observed, resolved.restored(name))
+        in_place, property_changes = plan_update(
+            row, type_name, after, observed, resolved.restore_entry(name)
+        )
         if in_place and live is not None:
             check_supported(name, resolved.resources[name].type, property_changes, after)
-        if row["physical_id"] and (action := resolved.restricted(name, property_changes, is_same=in_place)):
+        if row["physical_id"] and (
+            action := resolved.restricted_action(name, property_changes, is_same=in_place)
+        ):
             entry["restricted"] = action  # The update would fail at this resource.
         if not in_place:
             result[REPLACED].append(
-                {**entry, "properties": to_preview_value(after), "because": sorted(property_changes)}
+                {
+                    **entry,
+                    "properties": to_preview_value(after),
+                    "because": sorted(property_changes),
+                }
             )
             continue
         row = {**row, "resolved_type": type_name, "type": resolved.resources[name].type}
-        needs_update = bool(property_changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
-        attributes = row["attributes"] or ({} if row["status"] == COMPLETE else {LATER: True})
+        needs_update = (
+            bool(property_changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
+        )
+        attributes = row["attributes"] or (
+            {} if row["status"] == COMPLETE else {MORE_ATTRIBUTES_LATER: True}
+        )
         record_prediction(
-            resolved, row, resource_type.preview_attributes(attributes, after, property_changes) if needs_update else attributes
+            resolved,
+            row,
+            resource_type.preview_attributes(attributes, after, property_changes)
+            if needs_update
+            else attributes,
         )
         result[UPDATED if needs_update else UNCHANGED].append(
             {**entry, "properties": to_preview_value(after), "because": sorted(property_changes)}
         )
-        if needs_update and isinstance(resource_type, Nested):
+        if needs_update and isinstance(resource_type, NestedStack):
             yield row, resource_type, after
     for name in current.keys() - resolved.resources.keys():
         row = current[name]

@@ -9,15 +9,15 @@ import msgspec
 from core.errors import NotFound, Refused
 from core.sql.rows import Row
 from stackd.db import stacks
-from stackd.engine.stack_actions import drift
+from stackd.engine.stack_actions import drifted_properties
 from stackd.resources import references
 from stackd.resources.amazon_stack import AmazonStack
 from stackd.resources.base import ResourceContext
-from stackd.resources.registry import UnsupportedUpdate, properties_of, resource_type_of
+from stackd.resources.registry import UnsupportedUpdate, resolve_resource, resource_type_of
 from stackd.service import Service
 from stackd.template.definition import ResolvedTemplate, secrets_of
 from stackd.template.resolver import Evaluate, has_unknown
-from stackd.template.yaql_client import Expressions
+from stackd.template.yaql_client import YaqlEvaluator
 from stackd.validation import preview
 from stackd.validation.outline import ResourceBudget
 
@@ -26,7 +26,7 @@ log = logging.getLogger("ringstack.stacks")
 Level = tuple[Row, preview.Changes]  # A stack and the changes to its resources.
 
 
-async def levels(service: Service, stack: Row, budget: ResourceBudget) -> list[Level]:
+async def preview_tree(service: Service, stack: Row, budget: ResourceBudget) -> list[Level]:
     """Preview the update in `stack` and in all nested stacks updated in place.
 
     A nested stack is skipped if its properties are unknown or its template has not been fetched.
@@ -36,7 +36,7 @@ async def levels(service: Service, stack: Row, budget: ResourceBudget) -> list[L
         Unavailable: A service is unavailable.
     """
     result: list[Level] = []
-    await _preview_stack(service, stack, budget, Expressions(), result)
+    await _preview_stack(service, stack, budget, YaqlEvaluator(), result)
     return result
 
 
@@ -48,7 +48,7 @@ async def _preview_stack(
     Expressions at all levels share one time budget.
     """
     async with service.database.read() as db:
-        resource_rows = await stacks.resources_of(db, stack["id"])
+        resource_rows = await stacks.list_resources(db, stack["id"])
     definition = await service.offload(stacks.load_definition, stack["definition"])
     resolved = await service.offload(
         lambda: ResolvedTemplate(definition, stacks.pseudo_parameters(stack), evaluate=evaluate)
@@ -57,7 +57,9 @@ async def _preview_stack(
     secrets = await service.offload(secrets_of, definition)
     changes: preview.Changes = {}
     result.append(({**stack, "definition": {"secrets": secrets}}, changes))
-    live = await _live(service, stack, resolved, resource_rows) if resolved.converges else {}
+    live = (
+        await _drift_by_row(service, stack, resolved, resource_rows) if resolved.converges else {}
+    )
     for row_id, unchanged in (
         await _unchanged_references(service, stack, resolved, resource_rows)
     ).items():
@@ -68,8 +70,10 @@ async def _preview_stack(
         if isinstance(resource_type, AmazonStack) or has_unknown(properties):
             continue
         context = ResourceContext(service, stack, row, properties)
-        await resource_type.plan(context)
-        nested_definition = msgspec.to_builtins(await service.offload(resource_type.nested_definition, context))
+        await resource_type.plan_nested_update(context)
+        nested_definition = msgspec.to_builtins(
+            await service.offload(resource_type.nested_definition, context)
+        )
         nested = {
             **await resource_type.nested_stack(context),
             "definition": nested_definition,
@@ -80,7 +84,9 @@ async def _preview_stack(
         nested = stacks.with_files(nested, stack["definition"]["files"])
         nested_template = await _preview_stack(service, nested, budget, evaluate, result)
         preview.record_prediction(
-            resolved, row, await service.offload(resource_type.predict_attributes, context, nested_template)
+            resolved,
+            row,
+            await service.offload(resource_type.predict_attributes, context, nested_template),
         )
     return resolved
 
@@ -88,16 +94,18 @@ async def _preview_stack(
 async def _unchanged_references(
     service: Service, stack: Row, resolved: ResolvedTemplate, resources: list[Row]
 ) -> dict[str, Row]:
-    """Return `references.unchanged` by row ID, for values that no other resource determines."""
+    """Return `references.equivalent_properties` by row ID, for values that no other resource determines."""
     result = {}
     for row in resources:
         name = row["name"]
         if row["replaced"] or row["physical_id"] is None or name not in resolved.resources:
             continue
         if references.has_references(resource_type_of(row["resolved_type"], name).properties):
-            type_name, _, properties = await service.offload(properties_of, resolved, name)
+            type_name, _, properties = await service.offload(resolve_resource, resolved, name)
             context = ResourceContext(service, stack, row, row["properties"])
-            result[row["id"]] = await references.unchanged(context, type_name, properties)
+            result[row["id"]] = await references.equivalent_properties(
+                context, type_name, properties
+            )
     if result:
         resolved.reset_budget(resolved.evaluate)  # The preview evaluates the same properties again.
     return result
@@ -109,7 +117,7 @@ async def check_update_supported(service: Service, stack: Row) -> None:
     The check covers the same nested stacks as a preview. The engine repeats it for each resource.
     """
     try:
-        await levels(
+        await preview_tree(
             service,
             {**stack, "definition": {**stack["definition"], "converge": False}},
             ResourceBudget(),
@@ -124,7 +132,7 @@ async def check_update_supported(service: Service, stack: Row) -> None:
         )
 
 
-async def _live(
+async def _drift_by_row(
     service: Service, stack: Row, resolved: ResolvedTemplate, resource_rows: list[Row]
 ) -> dict[str, Row]:
     """Return the drifted properties by resource ID.
@@ -143,7 +151,7 @@ async def _live(
         type_name = resolved.environment.type_of(name, resolved.resources[name].type)
         try:
             context = ResourceContext(service, stack, row, row["properties"])
-            drift_by_id[row["id"]] = await drift(resolved, context, type_name)
+            drift_by_id[row["id"]] = await drifted_properties(resolved, context, type_name)
         except NotFound:
             row |= {"action": stacks.CHECK, "status": stacks.FAILED}
         except Refused as error:

@@ -26,7 +26,7 @@ from ring.epoch import Epoch
 from store.cluster import Cluster, Target
 from store.register_types import Register
 from store.registers import Registers
-from store.repair.peers import newest_common_floor, reach, share_generation
+from store.repair.peers import call_with_timeout, newest_common_floor, share_generation
 from store.repair.throttle import Throttle
 
 RANGES_PAGE = 1000
@@ -46,14 +46,14 @@ class QuorumNotReady(Unavailable):
         )
 
 
-class Member(NamedTuple):
+class PartitionMove(NamedTuple):
     """A moving partition with its joining device and its old replicas."""
 
     number: int
     joiner: Target
     old: tuple[Target, ...]
 
-    def majority(self, count: int) -> bool:
+    def is_majority(self, count: int) -> bool:
         """Return True if `count` is a majority of the old replicas.
 
         If no old replica is left, there is nothing to learn, and the result is True.
@@ -67,19 +67,19 @@ class CatchUp:
     `copied` counts records and `seen` counts ranges.
     """
 
-    _counted = True  # Query only devices that take part in decisions.
+    _voters_only = True  # Query only devices that take part in decisions.
 
     def __init__(
         self, cluster: Cluster, registers: Registers, throttle: Throttle, *, broken: frozenset[str]
     ) -> None:
         self._cluster = cluster
         self._registers = registers
-        self._pace = throttle
+        self._throttle = throttle
         self._broken = broken
         self._epoch = cluster.epoch
         self._targets = cluster.placement.targets
         self.copied = 0
-        self.seen = 0
+        self.ranges_seen = 0
         self.waiting: set[int] = moving_partitions(cluster.epoch)
 
     async def run(self) -> bool:
@@ -89,22 +89,24 @@ class CatchUp:
         """
         if "no-catch-up" in self._broken:
             self.waiting.clear()
-        by_device: dict[int, list[Member]] = defaultdict(list)
+        by_device: dict[int, list[PartitionMove]] = defaultdict(list)
         for number in sorted(self.waiting):
-            partition = self._partition(number)
+            partition = self._partition_move(number)
             by_device[partition.joiner.device].append(partition)
-        await asyncio.gather(*(self._join(partitions) for partitions in by_device.values()))
+        await asyncio.gather(
+            *(self._catch_up_joiner(partitions) for partitions in by_device.values())
+        )
         return not self.waiting
 
-    def _partition(self, number: int) -> Member:
+    def _partition_move(self, number: int) -> PartitionMove:
         new, *rest = self._epoch.index_sets(number)
         old = rest[0] if rest else ()
         (joiner,) = {device.id for device in new} - {device.id for device in old}
-        return Member(
+        return PartitionMove(
             number, self._targets[joiner], tuple(self._targets[device.id] for device in old)
         )
 
-    async def _join(self, partitions: Iterable[Member]) -> None:
+    async def _catch_up_joiner(self, partitions: Iterable[PartitionMove]) -> None:
         """Catch up one joiner, one partition at a time."""
         for partition in partitions:
             try:
@@ -113,33 +115,36 @@ class CatchUp:
                 continue
             self.waiting.discard(partition.number)
 
-    async def _catch_up(self, partition: Member) -> None:
+    async def _catch_up(self, partition: PartitionMove) -> None:
         joiner, number = partition.joiner, partition.number
         replies = await asyncio.gather(
-            *(self._ranges(replica, number, counted=self._counted) for replica in partition.old)
+            *(
+                self._list_ranges(replica, number, counted=self._voters_only)
+                for replica in partition.old
+            )
         )
         old_ranges = {
             target.device: ranges
             for target, ranges in zip(partition.old, replies, strict=True)
             if ranges is not None
         }
-        joiner_ranges = await self._ranges(joiner, number)
-        if joiner_ranges is None or not partition.majority(len(old_ranges)):
+        joiner_ranges = await self._list_ranges(joiner, number)
+        if joiner_ranges is None or not partition.is_majority(len(old_ranges)):
             raise QuorumNotReady(number)
         fenced = tuple(replica for replica in partition.old if replica.device in old_ranges)
         range_ids = sorted({range_id for ranges in old_ranges.values() for range_id in ranges})
-        self.seen += len(range_ids)
+        self.ranges_seen += len(range_ids)
         for start in range(0, len(range_ids), RANGE_CONCURRENCY):
             await asyncio.gather(
                 *(
-                    self._range(partition, fenced, range_id, old_ranges, joiner_ranges)
+                    self._copy_range(partition, fenced, range_id, old_ranges, joiner_ranges)
                     for range_id in range_ids[start : start + RANGE_CONCURRENCY]
                 )
             )
 
-    async def _range(
+    async def _copy_range(
         self,
-        partition: Member,
+        partition: PartitionMove,
         fenced: tuple[Target, ...],
         range_id: bytes,
         old_ranges: Mapping[int, Mapping[bytes, maintenance_wire.RangeRow]],
@@ -163,14 +168,14 @@ class CatchUp:
                 call = maintenance_wire.Floor(range_id, wire.ANY_CONFIG, floor, required_floor)
                 await self._call(target, wire.FLOOR, wire.encode(call))
         matching = [row for row in rows if row and joiner_row and row.digest == joiner_row.digest]
-        if partition.majority(len(matching)):
+        if partition.is_majority(len(matching)):
             return
         marker = b""
         while True:
-            config = self._epoch.since[partition.number] if self._counted else wire.ANY_CONFIG
+            config = self._epoch.since[partition.number] if self._voters_only else wire.ANY_CONFIG
             pages = await asyncio.gather(
-                *(self._page(replica, range_id, marker, config) for replica in fenced),
-                self._page(partition.joiner, range_id, marker),
+                *(self._list_page(replica, range_id, marker, config) for replica in fenced),
+                self._list_page(partition.joiner, range_id, marker),
             )
             ends = [page.rows[-1].name.encode() for page in pages if page.truncated]
             end = min(ends, default=None)
@@ -179,14 +184,14 @@ class CatchUp:
                 for page in pages
             ]
             register = Register(range_id, b"", stage)
-            await self._names(partition, fenced, register, floor, tables=tables)
+            await self._copy_names(partition, fenced, register, floor, tables=tables)
             if end is None:
                 return
             marker = end
 
-    async def _names(
+    async def _copy_names(
         self,
-        partition: Member,
+        partition: PartitionMove,
         fenced: tuple[Target, ...],
         where: Register,
         floor: bytes,
@@ -221,13 +226,13 @@ class CatchUp:
         for start in range(0, len(copies), NAME_CONCURRENCY):
             await asyncio.gather(*copies[start : start + NAME_CONCURRENCY])
 
-    def _is_chosen(self, partition: Member, holders: list[Target]) -> bool:
+    def _is_chosen(self, partition: PartitionMove, holders: list[Target]) -> bool:
         """Return True if a value accepted by `holders` may be treated as chosen."""
-        return partition.majority(len(holders))
+        return partition.is_majority(len(holders))
 
     async def _copy_to_joiner(
         self,
-        partition: Member,
+        partition: PartitionMove,
         register: Register,
         ballot: bytes,
         sources: list[Target],
@@ -248,7 +253,7 @@ class CatchUp:
             # The record has just changed, or is unreadable at that source.
             await self._registers.renew(register)
             return
-        await self._pace.spend(len(frame.body), registers=True)
+        await self._throttle.spend(len(frame.body), registers=True)
         accept = wire.Accept(
             register.range_id,
             register.name,
@@ -265,7 +270,7 @@ class CatchUp:
         )
         joiner = partition.joiner
         head, body = wire.encode(accept), bytes(frame.body)
-        reply = await reach(joiner.link, wire.ACCEPT, joiner.device, head, body)
+        reply = await call_with_timeout(joiner.link, wire.ACCEPT, joiner.device, head, body)
         if reply.status == wire.OK:
             return
         if reply.status != wire.REFUSED or await self._stored_ballot(joiner, register) < ballot:
@@ -283,7 +288,7 @@ class CatchUp:
 
     # -- Calls ------------------------------------------------------------------------------------
 
-    async def _ranges(
+    async def _list_ranges(
         self, target: Target, partition: int, *, counted: bool = False
     ) -> dict[bytes, maintenance_wire.RangeRow] | None:
         """Return the ranges of a partition that a device holds.
@@ -304,7 +309,7 @@ class CatchUp:
                 return rows_by_range
             after = page[-1].range_id
 
-    async def _page(
+    async def _list_page(
         self, target: Target, range_id: bytes, marker: bytes, config: int = wire.ANY_CONFIG
     ) -> wire.Page[object]:
         call = wire.ListCall(
@@ -329,7 +334,7 @@ class CatchUp:
         Raises:
             Unavailable: The call failed, or the device has an older ring.
         """
-        frame = await reach(target.link, operation, target.device, head)
+        frame = await call_with_timeout(target.link, operation, target.device, head)
         if frame.status != wire.OK:
             raise Unavailable("NoAnswer", f"device {target.device} answers {frame.status}")
         if frame.epoch < self._epoch.number:

@@ -28,8 +28,8 @@ from store.cluster import Cluster
 from store.rebalance.catchup import CatchUp, moving_partitions
 from store.rebalance.measure import Movement, movement
 from store.registers import Registers
-from store.repair.peers import reach
-from store.repair.plan import Table
+from store.repair.peers import call_with_timeout
+from store.repair.plan import DeviceSummary
 from store.repair.tables import fetch_all
 from store.repair.throttle import Throttle
 
@@ -96,7 +96,7 @@ class Progress(NamedTuple):
 IDLE = Movement(0, 0, 0, 0)
 
 
-Changed = Callable[[Progress], None]
+ProgressCallback = Callable[[Progress], None]
 
 
 class Conductor:
@@ -114,10 +114,10 @@ class Conductor:
         self._cluster = cluster
         self._registers = registers
         self._repository = repository
-        self._pace = throttle
+        self._throttle = throttle
         self._broken = broken
-        self._catching: CatchUp | None = None
-        self._catching_for = 0
+        self._catch_up: CatchUp | None = None
+        self._catch_up_epoch = 0
         self._silent_since_s: dict[int, float] = {}
 
     async def step(self) -> Progress:
@@ -141,7 +141,7 @@ class Conductor:
         if not tables or self._has_newer_peer(epoch):
             return Progress(epoch.number, epoch.joint, 0, IDLE, len(self._cluster.targets))
         if epoch.joint:
-            return await self._join(epoch, tables)
+            return await self._advance_joint_epoch(epoch, tables)
         remaining = movement(epoch, tables, self._repository.goal_devices)
         progress = self._progress(epoch, 0, remaining, tables)
         if (remaining.done or self._repository.aborting) and not self._repository.paused:
@@ -152,12 +152,14 @@ class Conductor:
                 self._publish(next_epoch)
         return progress
 
-    def _track_silence(self, epoch: Epoch, tables: Mapping[int, Table]) -> None:
+    def _track_silence(self, epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> None:
         now_s, since = asyncio.get_running_loop().time(), self._silent_since_s
         silent = (device.id for device in epoch.devices if device.id not in tables)
         self._silent_since_s = {device: since.get(device, now_s) for device in silent}
 
-    def _may_hold_more(self, epoch: Epoch, next_epoch: Epoch, tables: Mapping[int, Table]) -> bool:
+    def _may_hold_more(
+        self, epoch: Epoch, next_epoch: Epoch, tables: Mapping[int, DeviceSummary]
+    ) -> bool:
         """Return True if a device that the next ring removes may still hold data.
 
         The data may be handoff copies, and a briefly silent device may yet report some.
@@ -184,37 +186,39 @@ class Conductor:
         """
         return any(target.link.peer_epoch > epoch.number for target in self._cluster.targets)
 
-    async def _join(self, epoch: Epoch, tables: dict[int, Table]) -> Progress:
-        if self._catching is None or self._catching_for != epoch.number:
-            self._catching = CatchUp(
-                self._cluster, self._registers, self._pace, broken=self._broken
+    async def _advance_joint_epoch(
+        self, epoch: Epoch, tables: dict[int, DeviceSummary]
+    ) -> Progress:
+        if self._catch_up is None or self._catch_up_epoch != epoch.number:
+            self._catch_up = CatchUp(
+                self._cluster, self._registers, self._throttle, broken=self._broken
             )
-            self._catching_for = epoch.number
+            self._catch_up_epoch = epoch.number
         if not self._repository.paused:
             if self._should_revert(epoch, tables):
-                self._catching = None
+                self._catch_up = None
                 self._publish(epoch.reverted())
                 return self._progress(epoch, 0, movement(epoch, tables), tables)
-            if not self._catching.waiting:
-                self._catching = None
+            if not self._catch_up.waiting:
+                self._catch_up = None
                 self._publish(epoch.settled())
                 return self._progress(epoch, 0, movement(epoch, tables), tables)
-            await self._catching.run()
-        waiting = len(self._catching.waiting)
+            await self._catch_up.run()
+        waiting = len(self._catch_up.waiting)
         return self._progress(epoch, waiting, movement(epoch, tables), tables)
 
-    def _should_revert(self, epoch: Epoch, tables: dict[int, Table]) -> bool:
+    def _should_revert(self, epoch: Epoch, tables: dict[int, DeviceSummary]) -> bool:
         """Return True if the joint epoch should be reverted.
 
         That applies when the goal no longer includes a joiner, and either that joiner is silent or
         the change is being rolled back.
         """
-        assert self._catching is not None
+        assert self._catch_up is not None
         goal_devices, aborting = self._repository.goal_devices, self._repository.aborting
         if goal_devices is None:
             return False
         width = epoch.index_replicas
-        for partition in moving_partitions(epoch) if aborting else self._catching.waiting:
+        for partition in moving_partitions(epoch) if aborting else self._catch_up.waiting:
             source = epoch.source(partition, width)
             assert source is not None
             joiner = epoch.primaries(partition, width)[source.replica].id
@@ -223,7 +227,7 @@ class Conductor:
         return False
 
     def _progress(
-        self, epoch: Epoch, waiting: int, remaining: Movement, tables: dict[int, Table]
+        self, epoch: Epoch, waiting: int, remaining: Movement, tables: dict[int, DeviceSummary]
     ) -> Progress:
         silent = len(self._cluster.targets) - len(tables)
         return Progress(epoch.number, epoch.joint, waiting, remaining, silent)
@@ -255,12 +259,14 @@ class Conductor:
 
         async def send_ring(link: Link) -> None:
             with contextlib.suppress(Unavailable):
-                await reach(link, wire.PUSH_RING, 0, b"", data)
+                await call_with_timeout(link, wire.PUSH_RING, 0, b"", data)
 
         await asyncio.gather(*(send_ring(link) for link in behind.values()))
 
 
-async def conduct(conductor: Conductor, every_s: float, on_progress: Changed) -> None:
+async def run_conductor(
+    conductor: Conductor, every_s: float, on_progress: ProgressCallback
+) -> None:
     """Call `step` every `every_s` seconds forever, reporting progress to the callback."""
     while True:
         try:

@@ -21,10 +21,10 @@ class Estimate:
         self._moving_s = 0.0
         self._moved_bytes = 0
         # Total time of all first phases, and the number of replicas they covered.
-        self._first_s = 0.0
-        self._first_parts = 0
-        self._this_first_s = 0.0
-        self._this_parts = 0
+        self._catch_up_s = 0.0
+        self._catch_up_parts = 0
+        self._epoch_catch_up_s = 0.0
+        self._epoch_parts = 0
 
     def add_sample(
         self, now_s: float, *, epoch: int, joint: bool, left_bytes: int, parts: int
@@ -40,11 +40,11 @@ class Estimate:
         if epoch + joint != self._epoch:
             self._epoch = epoch + joint
             self._moving = False
-            self._this_first_s, self._this_parts = 0.0, 0
-        if not self._this_parts and not joint:
-            self._begin(parts)
+            self._epoch_catch_up_s, self._epoch_parts = 0.0, 0
+        if not self._epoch_parts and not joint:
+            self._count_parts(parts)
         if joint or not self._remaining_bytes:
-            self._wait(elapsed_s)
+            self._add_catch_up_time(elapsed_s)
             self._remaining_bytes = self._remaining_bytes if joint else left_bytes
             return
         moved = self._remaining_bytes - left_bytes
@@ -53,16 +53,16 @@ class Estimate:
             self._moving_s += elapsed_s
             self._moved_bytes += max(0, moved)
         else:
-            self._wait(elapsed_s)
+            self._add_catch_up_time(elapsed_s)
         self._remaining_bytes = left_bytes
 
-    def _begin(self, parts: int) -> None:
-        self._this_parts = max(1, parts)
-        self._first_parts += self._this_parts
+    def _count_parts(self, parts: int) -> None:
+        self._epoch_parts = max(1, parts)
+        self._catch_up_parts += self._epoch_parts
 
-    def _wait(self, elapsed_s: float) -> None:
-        self._first_s += elapsed_s
-        self._this_first_s += elapsed_s
+    def _add_catch_up_time(self, elapsed_s: float) -> None:
+        self._catch_up_s += elapsed_s
+        self._epoch_catch_up_s += elapsed_s
 
     @property
     def rate_bytes_s(self) -> float:
@@ -76,5 +76,5 @@ class Estimate:
         """
         if not self.rate_bytes_s:
             return None
-        per_part_s = self._first_s / max(1, self._first_parts)
+        per_part_s = self._catch_up_s / max(1, self._catch_up_parts)
         return self._remaining_bytes / self.rate_bytes_s + later_parts * per_part_s

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from ring.epoch import Epoch
 from ring.policy import Policy
-from store.layout import FULL_COPY, Layout, layout_with, layouts_of
-from store.repair.plan import FULL_SHARE, Table
+from store.layout import FULL_COPY, Layout, layout_of_piece, layouts_of
+from store.repair.plan import FULL_SHARE, DeviceSummary
 
 Copies = frozenset[tuple[int, int]]  # Pairs of partition and device ID.
 
@@ -31,7 +31,7 @@ class Lagging(NamedTuple):
     missing_bytes: int
 
 
-class State(NamedTuple):
+class PlacementState(NamedTuple):
     """The differences between the devices' contents and the ring.
 
     `silent` lists devices that did not respond. The `stray_*` fields count misplaced data.
@@ -70,7 +70,7 @@ class Movement(NamedTuple):
 
 
 def movement(
-    epoch: Epoch, tables: Mapping[int, Table], goal_devices: Collection[int] | None = None
+    epoch: Epoch, tables: Mapping[int, DeviceSummary], goal_devices: Collection[int] | None = None
 ) -> Movement:
     """Measure the data that the last ring change must still move.
 
@@ -120,7 +120,7 @@ def _new_primary(epoch: Epoch, policy: Policy, partition: int) -> int:
     return epoch.primaries(partition, policy.width)[source.replica].id
 
 
-def arriving(epoch: Epoch, tables: Mapping[int, Table]) -> Copies:
+def pending_copies(epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> Copies:
     """Return the copies that the last change assigned but that have not arrived."""
     copies = set()
     for policy in epoch.policies:
@@ -135,7 +135,11 @@ def arriving(epoch: Epoch, tables: Mapping[int, Table]) -> Copies:
 
 
 def _remaining(
-    epoch: Epoch, policy: Policy, partition: int, layout: Layout, tables: Mapping[int, Table]
+    epoch: Epoch,
+    policy: Policy,
+    partition: int,
+    layout: Layout,
+    tables: Mapping[int, DeviceSummary],
 ) -> tuple[int, int] | None:
     """Return the pieces and bytes of one layout that have not arrived, or None."""
     source = epoch.source(partition, policy.width)
@@ -175,15 +179,19 @@ def _group(key: tuple[int, int, int]) -> tuple[int, int, bool]:
     return policy, partition, piece == FULL_COPY
 
 
-def measure(epoch: Epoch, tables: Mapping[int, Table]) -> State:
+def measure(epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> PlacementState:
     """Compare the tables of the responding devices with the ring."""
     silent = tuple(sorted({device.id for device in epoch.devices} - tables.keys()))
-    stray_pieces, stray_bytes, lagging = _pieces(epoch, tables)
-    stray_registers, lagging_ranges = _ranges(epoch, tables)
-    return State(silent, stray_pieces, stray_bytes, stray_registers, (*lagging, *lagging_ranges))
+    stray_pieces, stray_bytes, lagging = _compare_pieces(epoch, tables)
+    stray_registers, lagging_ranges = _compare_ranges(epoch, tables)
+    return PlacementState(
+        silent, stray_pieces, stray_bytes, stray_registers, (*lagging, *lagging_ranges)
+    )
 
 
-def _pieces(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, int, list[Lagging]]:
+def _compare_pieces(
+    epoch: Epoch, tables: Mapping[int, DeviceSummary]
+) -> tuple[int, int, list[Lagging]]:
     policies = {policy.id: policy for policy in epoch.policies}
     stray_pieces = stray_bytes = 0
     touched: set[tuple[int, int, int]] = set()
@@ -191,7 +199,7 @@ def _pieces(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, int, list[L
         for key, row in table.pieces.items():
             policy_id, partition, piece = key
             policy = policies[policy_id]
-            layout = layout_with(policy, piece)
+            layout = layout_of_piece(policy, piece)
             touched.add((policy_id, partition, layouts_of(policy).index(layout)))
             assigned = zip(epoch.primaries(partition, policy.width), layout.pieces, strict=False)
             if not any((primary.id, number) == (device, piece) for primary, number in assigned):
@@ -208,7 +216,10 @@ def _pieces(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, int, list[L
 
 
 def _lagging(
-    policy: int, partition: int, piece_by_device: Mapping[int, int], tables: Mapping[int, Table]
+    policy: int,
+    partition: int,
+    piece_by_device: Mapping[int, int],
+    tables: Mapping[int, DeviceSummary],
 ) -> list[Lagging]:
     """Return the primaries whose digest differs from that of the fullest device."""
     rows = {
@@ -235,12 +246,14 @@ def _lagging(
     return lagging
 
 
-def _ranges(epoch: Epoch, tables: Mapping[int, Table]) -> tuple[int, list[Lagging]]:
+def _compare_ranges(epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> tuple[int, list[Lagging]]:
     stray = 0
     by_partition: dict[int, dict[int, tuple[int, bytes]]] = defaultdict(dict)
     for device, table in tables.items():
         for partition, row in table.ranges.items():
-            members = {member.id for replica_set in epoch.index_sets(partition) for member in replica_set}
+            members = {
+                member.id for replica_set in epoch.index_sets(partition) for member in replica_set
+            }
             if device not in members:
                 stray += row.registers
             by_partition[partition][device] = (row.registers, row.digest)

@@ -20,9 +20,9 @@ from store.cluster import Cluster, Target
 from store.cluster_store import ClusterStore
 from store.repair.blobs import BlobRepair
 from store.repair.peers import call_for_body
-from store.repair.plan import Table, moving_pieces, piece_work, range_work
-from store.repair.registers import Compared, RegisterRepair
-from store.repair.resync import relearn
+from store.repair.plan import DeviceSummary, moving_pieces, plan_piece_repair, plan_range_repair
+from store.repair.registers import CompareSchedule, RegisterRepair
+from store.repair.resync import resync_device
 from store.repair.tables import fetch_all
 from store.repair.throttle import Throttle
 
@@ -66,7 +66,7 @@ async def run_repair_pass(
     local: AbstractSet[int] | None = None,
     *,
     moving: bool = True,
-    compared: Compared | None = None,
+    compared: CompareSchedule | None = None,
 ) -> PassResult:
     """Compare all devices' tables once, and repair the `local` devices (default all).
 
@@ -83,11 +83,13 @@ async def run_repair_pass(
     complete = len(tables) == len(peers)
     local_targets = [target for target in peers.values() if local is None or target.device in local]
     local_targets = [target for target in local_targets if target.device in tables]
-    resyncs = [relearn(cluster, store.registers, throttle, device) for device in local_targets]
+    resyncs = [
+        resync_device(cluster, store.registers, throttle, device) for device in local_targets
+    ]
     complete &= all(await asyncio.gather(*resyncs))
     registers = RegisterRepair(cluster, store.registers, throttle, compared)
     for device in local_targets:
-        differences = list(range_work(epoch, tables, device.device).items())
+        differences = list(plan_range_repair(epoch, tables, device.device).items())
         for start in range(0, len(differences), PARTITION_CONCURRENCY):
             pulls = [
                 _pull(registers, device, [peers[peer_id] for peer_id in differing], partition)
@@ -95,11 +97,13 @@ async def run_repair_pass(
             ]
             complete &= all(await asyncio.gather(*pulls))
     await _drop_stray_ranges(epoch, tables, local_targets)
-    fills, releases = piece_work(epoch, tables, [target.device for target in local_targets])
+    fills, releases = plan_piece_repair(epoch, tables, [target.device for target in local_targets])
     if not moving:
         moved = moving_pieces(epoch)
         fills = [fill for fill in fills if (fill.policy, fill.partition) not in moved]
-        releases = [handoff for handoff in releases if (handoff.policy, handoff.partition) not in moved]
+        releases = [
+            handoff for handoff in releases if (handoff.policy, handoff.partition) not in moved
+        ]
     await pieces.fill(fills)
     complete &= await pieces.release_handoffs(releases)
     return PassResult(
@@ -108,7 +112,7 @@ async def run_repair_pass(
 
 
 async def _drop_stray_ranges(
-    epoch: Epoch, tables: Mapping[int, Table], local_targets: Sequence[Target]
+    epoch: Epoch, tables: Mapping[int, DeviceSummary], local_targets: Sequence[Target]
 ) -> None:
     """Request that devices drop ranges that moved away. Each device verifies this."""
     for device in local_targets:
@@ -133,7 +137,7 @@ async def _pull(
     complete = True
     for peer in peers:
         try:
-            await repair.from_peer(device, peer, partition)
+            await repair.pull_partition(device, peer, partition)
         except RingstackError as error:
             log.debug("repair of device %d failed: %s", device.device, error.message)
             complete = False
@@ -172,24 +176,24 @@ class Agent:
         self._cluster = cluster
         self._store = store
         self._node = node
-        self.pace = Throttle()
+        self.throttle = Throttle()
         self.moving = True  # False while a rebalance is paused.
-        self.last = PassResult(0, 0, 0, complete=False)
-        self._compared: Compared = {}
+        self.last_result = PassResult(0, 0, 0, complete=False)
+        self._compared: CompareSchedule = {}
         self._pass_requested = asyncio.Event()
 
     def request_pass(self) -> None:
         """Start the next pass immediately."""
         self._pass_requested.set()
 
-    def _local(self) -> set[int]:
+    def _local_devices(self) -> set[int]:
         devices = self._cluster.epoch.devices
         return {device.id for device in devices if device.node == self._node}
 
     async def run(self) -> None:
         """Run periodic repair passes, and repair reported damage immediately."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self.watch())
+            group.create_task(self.watch_client_load())
             group.create_task(self._sample_loop_lag())
             group.create_task(self._heal_loop())
             group.create_task(self._repair_loop())
@@ -200,12 +204,12 @@ class Agent:
             result = await run_repair_pass(
                 self._cluster,
                 self._store,
-                self.pace,
-                self._local(),
+                self.throttle,
+                self._local_devices(),
                 moving=self.moving,
                 compared=self._compared,
             )
-            self.last = result
+            self.last_result = result
             if result.registers or result.blobs or result.handoffs:
                 log.info(
                     "repaired %d registers and %d blobs, took %d handoffs to their primary devices",
@@ -216,7 +220,7 @@ class Agent:
 
     async def _wait_for_next_pass(self) -> None:
         """Wait for the next pass, briefly if the last found work or the ring changed."""
-        busy = self.last.registers or self.last.blobs or self.last.handoffs
+        busy = self.last_result.registers or self.last_result.blobs or self.last_result.handoffs
         wait_s = (BUSY_EVERY_S if busy else EVERY_S) * (0.75 + 0.5 * self._cluster.env.random())
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
@@ -227,7 +231,7 @@ class Agent:
         every_s = HEAL_EVERY_S
         while True:
             await asyncio.sleep(every_s)
-            healed = await heal(self._cluster, self._store, self.pace, self._local())
+            healed = await heal(self._cluster, self._store, self.throttle, self._local_devices())
             if healed.replaced:
                 log.info("replaced %d damaged records", healed.replaced)
             # Other copies are unreachable but may return.
@@ -241,14 +245,14 @@ class Agent:
             expected_s = loop.time() + LAG_SAMPLE_EVERY_S
             await asyncio.sleep(LAG_SAMPLE_EVERY_S)
             now_s = loop.time()
-            self.pace.record_lag(now_s - expected_s, now_s)
+            self.throttle.record_lag(now_s - expected_s, now_s)
 
-    async def watch(self) -> None:
+    async def watch_client_load(self) -> None:
         """Poll the local devices' client load and report it to the throttle."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(WATCH_EVERY_S)
-            local = self._local()
+            local = self._local_devices()
             for target in self._cluster.targets:
                 if target.device not in local:
                     continue
@@ -261,4 +265,6 @@ class Agent:
                 except RingstackError:
                     continue
                 for status in wire.decode_status(body):
-                    self.pace.record_client_calls(status.device, status.client_calls, loop.time())
+                    self.throttle.record_client_calls(
+                        status.device, status.client_calls, loop.time()
+                    )

@@ -19,7 +19,7 @@ from objectd import maintenance_wire, wire
 from ring.policy import Policy
 from store.blobs import Blobs
 from store.cluster import Cluster, Target
-from store.layout import FULL_COPY, layout_with
+from store.layout import FULL_COPY, layout_of_piece
 from store.record import Extent
 from store.repair.locality import Locality
 from store.repair.peers import call_device, call_for_body
@@ -34,7 +34,7 @@ RETRYABLE_ERRORS = (Corrupt, Unavailable, Full, TimeoutError)
 
 
 @dataclass(slots=True)
-class _Missing:
+class _MissingPiece:
     """A piece that a device lacks, with the holders of each piece of its stripe."""
 
     fill: Fill
@@ -56,7 +56,7 @@ class BlobRepair:
     def __init__(self, cluster: Cluster, blobs: Blobs, throttle: Throttle) -> None:
         self._cluster = cluster
         self._blobs = blobs
-        self._pace = throttle
+        self._throttle = throttle
         self._locality = Locality(cluster)
         self._placement = cluster.placement
         self._targets = self._placement.targets
@@ -68,17 +68,17 @@ class BlobRepair:
 
     async def fill(self, fills: Sequence[Fill]) -> None:
         """Restore missing pieces in the given order, several at a time."""
-        deferred: list[_Missing] = []
-        await self._each(self._to_fill(fills, deferred))
-        await self._each(self._still_missing(deferred))
+        deferred: list[_MissingPiece] = []
+        await self._restore_all(self._to_fill(fills, deferred))
+        await self._restore_all(self._still_missing(deferred))
 
     async def _to_fill(
-        self, fills: Sequence[Fill], deferred: list[_Missing]
-    ) -> AsyncIterator[_Missing]:
+        self, fills: Sequence[Fill], deferred: list[_MissingPiece]
+    ) -> AsyncIterator[_MissingPiece]:
         """Yield pieces to restore, deferring those that another agent rebuilds."""
         for fill in fills:
             try:
-                missing = await self._missing(fill)
+                missing = await self._find_missing(fill)
             except Unavailable as error:
                 log.info("repair of partition %d is postponed: %s", fill.partition, error.message)
                 self.postponed += 1
@@ -92,18 +92,20 @@ class BlobRepair:
                 else:
                     yield piece
 
-    async def _still_missing(self, deferred: Sequence[_Missing]) -> AsyncIterator[_Missing]:
+    async def _still_missing(
+        self, deferred: Sequence[_MissingPiece]
+    ) -> AsyncIterator[_MissingPiece]:
         for piece in deferred:
             target = self._targets[piece.fill.device]
             try:
-                [is_present] = await self._have(target, [(piece.blob, piece.fill.piece)])
+                [is_present] = await self._has_pieces(target, [(piece.blob, piece.fill.piece)])
             except Unavailable:
                 self.postponed += 1
                 continue
             if not is_present:
                 yield piece
 
-    async def _each(self, pieces: AsyncIterator[_Missing]) -> None:
+    async def _restore_all(self, pieces: AsyncIterator[_MissingPiece]) -> None:
         """Restore the given pieces with bounded concurrency."""
         tasks: set[asyncio.Task[None]] = set()
         try:
@@ -117,26 +119,28 @@ class BlobRepair:
             for task in tasks:
                 task.cancel()
 
-    async def _missing(self, fill: Fill) -> list[_Missing]:
+    async def _find_missing(self, fill: Fill) -> list[_MissingPiece]:
         """Return a device's missing pieces in a partition, fewest holders first.
 
         Raises:
             Unavailable: A device does not respond.
         """
         primary = self._targets[fill.device]
-        present = {(row.blob, row.fragment) async for row in self._walk(primary, fill)}
-        missing_by_blob: dict[bytes, _Missing] = {}
+        present = {(row.blob, row.fragment) async for row in self._list_pieces(primary, fill)}
+        missing_by_blob: dict[bytes, _MissingPiece] = {}
         for source in (self._targets[device] for device in fill.sources):
-            async for row in self._walk(source, fill):
+            async for row in self._list_pieces(source, fill):
                 if (row.blob, fill.piece) in present:
                     continue
-                piece = missing_by_blob.setdefault(row.blob, _Missing(fill, row.blob, row.total))
+                piece = missing_by_blob.setdefault(
+                    row.blob, _MissingPiece(fill, row.blob, row.total)
+                )
                 piece.holders.setdefault(row.fragment, []).append(source)
         return sorted(
             missing_by_blob.values(), key=lambda entry: sum(map(len, entry.holders.values()))
         )
 
-    async def _walk(
+    async def _list_pieces(
         self, target: Target, task: Fill | Release
     ) -> AsyncIterator[maintenance_wire.BlobRow]:
         """Yield the pieces that a device holds for one policy and partition."""
@@ -152,19 +156,19 @@ class BlobRepair:
                 return
             after = page[-1].blob + bytes((page[-1].fragment,))
 
-    async def _restore(self, missing: _Missing) -> None:
+    async def _restore(self, missing: _MissingPiece) -> None:
         primary = self._targets[missing.fill.device]
         holders = missing.holders.get(missing.fill.piece)
         try:
             if holders:
                 sources = self._locality.order(primary, holders)
                 policy = self._placement.policies[missing.fill.policy]
-                parts = layout_with(policy, missing.fill.piece).enough
-                await self._pace.spend(-(-missing.total // parts))
+                parts = layout_of_piece(policy, missing.fill.piece).enough
+                await self._throttle.spend(-(-missing.total // parts))
                 await self._blobs.copy_piece(missing.extent, missing.fill.piece, sources, primary)
                 self.restored += 1
             else:
-                await self._pace.spend(missing.total)
+                await self._throttle.spend(missing.total)
                 rebuilt_count = await self._blobs.rebuild(
                     missing.extent, self._fragments_to_rebuild(missing)
                 )
@@ -173,21 +177,23 @@ class BlobRepair:
             log.info("a piece could not be restored yet: %s", error)
             self.postponed += 1
 
-    def _fragments_to_rebuild(self, missing: _Missing) -> dict[int, Target]:
+    def _fragments_to_rebuild(self, missing: _MissingPiece) -> dict[int, Target]:
         """Return the primaries known to lack a fragment of the stripe, by number."""
         fill = missing.fill
         policy = self._placement.policies[fill.policy]
         scanned_devices = set(fill.sources)
         targets_by_piece: dict[int, Target] = {}
         for piece, target in self._primaries(policy, missing.blob, fill.piece):
-            known_missing = target.device in scanned_devices and target not in missing.holders.get(piece, ())
+            known_missing = target.device in scanned_devices and target not in missing.holders.get(
+                piece, ()
+            )
             if target.device == fill.device or piece in fill.lacking or known_missing:
                 targets_by_piece[piece] = target
         return targets_by_piece
 
     def _primaries(self, policy: Policy, blob: bytes, piece: int) -> list[tuple[int, Target]]:
         """Return (piece number, primary device) pairs for the layout of `piece`."""
-        pieces = layout_with(policy, piece).pieces
+        pieces = layout_of_piece(policy, piece).pieces
         return list(zip(pieces, self._placement.blob_targets(blob, policy), strict=False))
 
     # -- Damage -----------------------------------------------------------------------------------
@@ -200,8 +206,8 @@ class BlobRepair:
                 continue
             extent = Extent(piece.blob, piece.policy, piece.total, 0, piece.total)
             try:
-                await self._pace.spend(piece.total)
-                if not layout_with(policy, piece.fragment).coded:
+                await self._throttle.spend(piece.total)
+                if not layout_of_piece(policy, piece.fragment).coded:
                     others = [
                         candidate
                         for candidate in self._targets.values()
@@ -240,7 +246,7 @@ class BlobRepair:
     async def _release_partition(self, release: Release) -> None:
         source = self._targets[release.device]
         page: list[bytes] = []
-        async for row in self._walk(source, release):
+        async for row in self._list_pieces(source, release):
             if row.fragment == release.piece:
                 page.append(row.blob)
             if len(page) >= BLOBS_PAGE:
@@ -249,14 +255,16 @@ class BlobRepair:
         if page:
             await self._release_pieces(source, release, page)
 
-    async def _release_pieces(self, source: Target, release: Release, blobs: Sequence[bytes]) -> None:
+    async def _release_pieces(
+        self, source: Target, release: Release, blobs: Sequence[bytes]
+    ) -> None:
         policy, epoch = self._placement.policies[release.policy], self._placement.epoch.number
         safe = set(blobs)
         for piece, target in self._primaries(policy, blobs[0], release.piece):
             if piece != release.piece:
                 continue
             pieces = [(blob, piece) for blob in blobs]
-            presence = await self._have(target, pieces, epoch=epoch)
+            presence = await self._has_pieces(target, pieces, epoch=epoch)
             safe -= {
                 blob for blob, is_present in zip(blobs, presence, strict=True) if not is_present
             }
@@ -266,7 +274,7 @@ class BlobRepair:
             self.handoffs_released += len(safe)
 
     @staticmethod
-    async def _have(
+    async def _has_pieces(
         target: Target, pieces: Sequence[tuple[bytes, int]], *, epoch: int | None = None
     ) -> list[bool]:
         """Return, for each piece, whether the device holds a valid copy.

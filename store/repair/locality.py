@@ -23,7 +23,10 @@ class Locality:
         )
 
     def _distance(self, origin: Target, other: Target) -> int:
-        origin_domain, other_domain = self._domains.get(origin.device), self._domains.get(other.device)
+        origin_domain, other_domain = (
+            self._domains.get(origin.device),
+            self._domains.get(other.device),
+        )
         if origin_domain is None or other_domain is None or origin_domain[0] != other_domain[0]:
             return 3
         if origin_domain[1] != other_domain[1]:

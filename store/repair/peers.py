@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from core.ballot import is_had_by_all
+from core.ballot import is_on_all_replicas
 from core.env import Buffer
 from core.errors import Unavailable
 from core.rpc.frame import Frame
@@ -22,7 +22,9 @@ TIMEOUT_S = 10.0
 RETRY_TIMEOUT_S = 1.0  # Timeout for a device that timed out before.
 
 
-async def reach(link: Link, operation: int, device: int, head: bytes, body: Buffer = b"") -> Frame:
+async def call_with_timeout(
+    link: Link, operation: int, device: int, head: bytes, body: Buffer = b""
+) -> Frame:
     """Call a device and return its response, regardless of the status.
 
     Raises:
@@ -33,7 +35,7 @@ async def reach(link: Link, operation: int, device: int, head: bytes, body: Buff
     if until_s is None or until_s <= loop.time():
         try:
             async with asyncio.timeout(TIMEOUT_S if until_s is None else RETRY_TIMEOUT_S):
-                return await link.ask(operation, device, head, body)
+                return await link.request(operation, device, head, body)
         except TimeoutError:
             link.silent_until_s[device] = loop.time() + TIMEOUT_S
     raise Unavailable("NoAnswer", f"device {device} is not responding")
@@ -46,7 +48,7 @@ async def call_for_body(link: Link, operation: int, device: int, head: bytes) ->
 
 async def call_device(link: Link, operation: int, device: int, head: bytes) -> Frame:
     """Call a device and return the response frame. Raise Unavailable on failure."""
-    frame = await reach(link, operation, device, head)
+    frame = await call_with_timeout(link, operation, device, head)
     if frame.status not in {wire.OK, wire.STALE}:
         raise Unavailable("NoAnswer", f"device {device} answers {frame.status}")
     return frame
@@ -54,7 +56,7 @@ async def call_device(link: Link, operation: int, device: int, head: bytes) -> F
 
 def newest_common_floor(floors: Iterable[bytes]) -> bytes:
     """Return the newest range floor that every replica has had, or b"" if none."""
-    return max(filter(is_had_by_all, floors), default=b"")
+    return max(filter(is_on_all_replicas, floors), default=b"")
 
 
 async def share_generation(device: Target, source: Target) -> None:
@@ -66,10 +68,12 @@ async def share_generation(device: Target, source: Target) -> None:
     Raises:
         Unavailable: One of the devices does not respond.
     """
-    state = maintenance_wire.decode_generation(await _head(device, wire.GENERATION, b""))
+    state = maintenance_wire.decode_generation(await _call_for_head(device, wire.GENERATION, b""))
     if state.number:
-        await _head(source, wire.BEGIN_SWEEP, wire.encode(maintenance_wire.SweepCall(state.number)))
+        await _call_for_head(
+            source, wire.BEGIN_SWEEP, wire.encode(maintenance_wire.SweepCall(state.number))
+        )
 
 
-async def _head(target: Target, operation: int, head: bytes) -> bytes | memoryview:
+async def _call_for_head(target: Target, operation: int, head: bytes) -> bytes | memoryview:
     return (await call_device(target.link, operation, target.device, head)).head

@@ -23,7 +23,7 @@ PieceSlot = tuple[int, int]  # Device ID and piece number.
 FULL_SHARE = 0.99
 
 
-class Table(NamedTuple):
+class DeviceSummary(NamedTuple):
     """One device's summary of its pieces and of its index ranges by partition."""
 
     pieces: dict[tuple[int, int, int], maintenance_wire.PiecesRow]
@@ -65,8 +65,8 @@ def moving_pieces(epoch: Epoch) -> set[tuple[int, int]]:
     }
 
 
-def piece_work(
-    epoch: Epoch, tables: Mapping[int, Table], local_devices: Iterable[int]
+def plan_piece_repair(
+    epoch: Epoch, tables: Mapping[int, DeviceSummary], local_devices: Iterable[int]
 ) -> tuple[list[Fill], list[Release]]:
     """Return the fill and removal tasks for `local_devices`, most urgent first."""
     policies = {policy.id: policy for policy in epoch.policies}
@@ -105,7 +105,7 @@ class _Partition:
         *,
         whole: bool,
         rows: Mapping[PieceSlot, maintenance_wire.PiecesRow],
-        tables: Mapping[int, Table],
+        tables: Mapping[int, DeviceSummary],
     ) -> None:
         self._policy = policy
         self._partition = partition
@@ -144,7 +144,7 @@ class _Partition:
                     piece,
                     tuple(sorted(sources)),
                     lacking,
-                    self._spare(),
+                    self._spare_copies(),
                 )
             )
         return tasks
@@ -153,14 +153,18 @@ class _Partition:
         row = self._rows.get(slot)
         return (0, bytes(16)) if row is None else (row.pieces, row.digest)
 
-    def _spare(self) -> int:
+    def _spare_copies(self) -> int:
         largest_count = max(row.pieces for row in self._rows.values())
-        full = {slot for slot, row in self._rows.items() if row.pieces >= largest_count * FULL_SHARE}
+        full = {
+            slot for slot, row in self._rows.items() if row.pieces >= largest_count * FULL_SHARE
+        }
         copies = {piece if self._layout.coded else device for device, piece in full}
         return len(copies) - self._layout.enough
 
 
-def range_work(epoch: Epoch, tables: Mapping[int, Table], device: int) -> dict[int, list[int]]:
+def plan_range_repair(
+    epoch: Epoch, tables: Mapping[int, DeviceSummary], device: int
+) -> dict[int, list[int]]:
     """Return the peers that differ from `device`, keyed by index partition."""
     empty_row = maintenance_wire.RangeTallyRow(0, 0, 0, bytes(16))
     local_rows = tables[device].ranges

@@ -22,7 +22,12 @@ from objectd import maintenance_wire, wire
 from store.cluster import Cluster, Target
 from store.register_types import Register
 from store.registers import Registers
-from store.repair.peers import call_for_body, newest_common_floor, reach, share_generation
+from store.repair.peers import (
+    call_for_body,
+    call_with_timeout,
+    newest_common_floor,
+    share_generation,
+)
 from store.repair.throttle import Throttle
 
 RANGES_PAGE = 1000
@@ -38,7 +43,7 @@ PAGE = wire.page_decoder(object)
 
 # Time when a range that is being written may next be compared by name, keyed by device, peer and
 # range.
-Compared = dict[tuple[int, int, bytes], float]
+CompareSchedule = dict[tuple[int, int, bytes], float]
 
 
 class RegisterRepair:
@@ -52,18 +57,18 @@ class RegisterRepair:
         cluster: Cluster,
         registers: Registers,
         throttle: Throttle,
-        compared: Compared | None = None,
+        compared: CompareSchedule | None = None,
     ) -> None:
         self._cluster = cluster
         self._registers = registers
-        self._pace = throttle
-        self._compared: Compared = {} if compared is None else compared
+        self._throttle = throttle
+        self._compared: CompareSchedule = {} if compared is None else compared
         now_s = asyncio.get_running_loop().time()
         for key in [key for key, due_s in self._compared.items() if due_s <= now_s]:
             del self._compared[key]
         self.copied = 0
 
-    async def from_peer(self, device: Target, peer: Target, partition: int) -> None:
+    async def pull_partition(self, device: Target, peer: Target, partition: int) -> None:
         """Update every range of a partition on `device` from `peer`.
 
         Raises:
@@ -132,12 +137,12 @@ class RegisterRepair:
                 await call_for_body(device.link, wire.FLOOR, device.device, floor)
             if row.digest != local_row.digest:
                 differing.append(row)
-        differing = await self._due(device, peer, differing)
+        differing = await self._filter_due(device, peer, differing)
         for start in range(0, len(differing), RANGE_CONCURRENCY):
             batch = differing[start : start + RANGE_CONCURRENCY]
             await asyncio.gather(*(self._pull_range(device, peer, row) for row in batch))
 
-    async def _due(
+    async def _filter_due(
         self, device: Target, peer: Target, differing: list[maintenance_wire.RangeRow]
     ) -> list[maintenance_wire.RangeRow]:
         """Filter out ranges that were compared recently and are still being written."""
@@ -152,7 +157,9 @@ class RegisterRepair:
             await call_for_body(peer.link, wire.STATS, peer.device, wire.encode(call))
         )
         written = {
-            row.range_id for row, latest in zip(recent, latest_stats, strict=True) if latest.digest != row.digest
+            row.range_id
+            for row, latest in zip(recent, latest_stats, strict=True)
+            if latest.digest != row.digest
         }
         return [row for row in differing if row.range_id not in written]
 
@@ -164,12 +171,14 @@ class RegisterRepair:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         while True:
-            peer_page = await self._page(peer, range_id, marker)
+            peer_page = await self._list_page(peer, range_id, marker)
             last = peer_page.rows[-1].name.encode() if peer_page.rows else b""
             lagging: list[Register] = []
-            if (await self._page(device, range_id, marker, alone=True)).digest != peer_page.digest:
+            if (
+                await self._list_page(device, range_id, marker, alone=True)
+            ).digest != peer_page.digest:
                 beyond = last + b"\0" if peer_page.truncated else b""
-                local_page = await self._page(device, range_id, marker, beyond)
+                local_page = await self._list_page(device, range_id, marker, beyond)
                 local_ballots = {
                     row.name: row.ballot for row in local_page.rows if not row.flags & wire.DAMAGED
                 }
@@ -191,7 +200,7 @@ class RegisterRepair:
         pause_s = min(PAUSE_S_MAX, PAUSE_FACTOR * (loop.time() - began_s))
         self._compared[device.device, peer.device, range_id] = loop.time() + pause_s
 
-    async def _page(
+    async def _list_page(
         self,
         target: Target,
         range_id: bytes,
@@ -219,7 +228,7 @@ class RegisterRepair:
         )
         body = await call_for_body(target.link, wire.LIST, target.device, wire.encode(call))
         page: wire.Page[object] = PAGE.decode(body)
-        await self._pace.spend(len(page.rows) * ROW_BYTES, registers=True)
+        await self._throttle.spend(len(page.rows) * ROW_BYTES, registers=True)
         return page
 
     async def _copy(
@@ -236,8 +245,8 @@ class RegisterRepair:
         if state.ballot == ZERO or wire.digest_of(frame.body) != state.digest:
             return
         self.copied += 1
-        await self._pace.spend(len(frame.body), registers=True)
-        floor = await self._chosen(register, state, None if damaged else device, peer)
+        await self._throttle.spend(len(frame.body), registers=True)
+        floor = await self._floor_if_chosen(register, state, None if damaged else device, peer)
         if floor is None:
             await self._registers.renew(register)
             return
@@ -256,12 +265,12 @@ class RegisterRepair:
             basis=state.generation,
         )
         head, body = wire.encode(accept), bytes(frame.body)
-        reply = await reach(device.link, wire.ACCEPT, device.device, head, body)
+        reply = await call_with_timeout(device.link, wire.ACCEPT, device.device, head, body)
         # Unless the device has something newer, the next pass retries the copy.
         if reply.status == wire.REFUSED:
             await share_generation(device, peer)
 
-    async def _chosen(
+    async def _floor_if_chosen(
         self, register: Register, state: wire.ReplicaState, lagging: Target | None, peer: Target
     ) -> bytes | None:
         """Return the range floor if a majority accepted this exact record, else None.
@@ -276,7 +285,7 @@ class RegisterRepair:
                 continue
             if other.device != peer.device:
                 try:
-                    other_state = await self._accepted(other, register)
+                    other_state = await self._accepted_state(other, register)
                 except Unavailable:
                     silent = True
                     continue
@@ -284,13 +293,13 @@ class RegisterRepair:
                     continue
                 floor = min(floor, other_state.floor)
             holders.append(position)
-        if majority.of(holders):
+        if majority.is_met_by(holders):
             return floor
         if silent:
-            raise _silent()
+            raise _no_response_error()
         return None
 
-    async def _accepted(self, target: Target, register: Register) -> wire.ReplicaState:
+    async def _accepted_state(self, target: Target, register: Register) -> wire.ReplicaState:
         """Return a replica's last accepted state, even if its record is now corrupt.
 
         Raises:
@@ -298,22 +307,22 @@ class RegisterRepair:
         """
         frame = await _send_read(target, register, wire.WANT_BALLOT)
         if frame.status != wire.OK and not (frame.status == wire.CORRUPT and frame.head):
-            raise _silent()
+            raise _no_response_error()
         return wire.decode_replica_state(frame.head)
 
     @staticmethod
     async def _read(target: Target, register: Register, want: int) -> Frame:
         frame = await _send_read(target, register, want)
         if frame.status != wire.OK:
-            raise _silent()
+            raise _no_response_error()
         return frame
 
 
 async def _send_read(target: Target, register: Register, want: int) -> Frame:
     range_id, name, _ = register
     read = wire.Read(range_id, name, wire.ANY_STAGE, want, wire.ANY_CONFIG)
-    return await reach(target.link, wire.READ, target.device, wire.encode(read))
+    return await call_with_timeout(target.link, wire.READ, target.device, wire.encode(read))
 
 
-def _silent() -> Unavailable:
+def _no_response_error() -> Unavailable:
     return Unavailable("NoAnswer", "a peer stopped responding during repair")

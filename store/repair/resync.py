@@ -20,7 +20,7 @@ from core.errors import RingstackError
 from core.limits import MUTATION_DEADLINE_S
 from objectd import maintenance_wire, wire
 from store.cluster import Cluster, Target
-from store.rebalance.catchup import CatchUp, Member, QuorumNotReady, Rows
+from store.rebalance.catchup import CatchUp, PartitionMove, QuorumNotReady, Rows
 from store.register_types import Register
 from store.registers import Registers
 from store.repair.peers import call_for_body
@@ -29,14 +29,16 @@ from store.repair.throttle import Throttle
 log = logging.getLogger("ringstack.repair")
 
 
-async def relearn(cluster: Cluster, registers: Registers, throttle: Throttle, device: Target) -> bool:
+async def resync_device(
+    cluster: Cluster, registers: Registers, throttle: Throttle, device: Target
+) -> bool:
     """Resynchronise a device in doubt, and return False if this must be retried.
 
     The work waits MUTATION_DEADLINE_S. By then, any proposer that relied on an earlier response
     from the device has given up or has its data on the other replicas.
     """
     try:
-        doubt = (await _doubts(device)).get(device.device, 0)
+        doubt = (await _fetch_doubts(device)).get(device.device, 0)
         if not doubt:
             return True
         now_s = asyncio.get_running_loop().time()
@@ -44,7 +46,7 @@ async def relearn(cluster: Cluster, registers: Registers, throttle: Throttle, de
             return False
         epoch = cluster.epoch
         doubts = {**await doubts_of(cluster.targets), device.device: doubt}
-        if not await Relearning(cluster, registers, throttle, device, doubts).run():
+        if not await Resync(cluster, registers, throttle, device, doubts).run():
             return False
         if cluster.epoch is not epoch:
             return False
@@ -58,7 +60,7 @@ async def relearn(cluster: Cluster, registers: Registers, throttle: Throttle, de
     return True
 
 
-async def _doubts(target: Target) -> dict[int, int]:
+async def _fetch_doubts(target: Target) -> dict[int, int]:
     """Return the doubt clock of each device of one process, with 0 for no doubt.
 
     Raises:
@@ -70,20 +72,20 @@ async def _doubts(target: Target) -> dict[int, int]:
 
 async def doubts_of(targets: Iterable[Target]) -> dict[int, int]:
     """Return the clock up to which each responding device is in doubt, or 0."""
-    results = await asyncio.gather(*map(_doubts, targets), return_exceptions=True)
+    results = await asyncio.gather(*map(_fetch_doubts, targets), return_exceptions=True)
     doubts: dict[int, int] = {}
     for result in results:
         doubts |= result if isinstance(result, dict) else {}
     return doubts
 
 
-class Relearning(CatchUp):
+class Resync(CatchUp):
     """Catch-up of a device in doubt from the other replicas of each of its partitions.
 
     `doubts` is the result of `doubts_of` for all responding devices.
     """
 
-    _counted = False
+    _voters_only = False
 
     def __init__(
         self,
@@ -100,14 +102,14 @@ class Relearning(CatchUp):
         self.waiting = {
             partition
             for partition in range(self._epoch.part_count)
-            if self._is_member(partition) and self._deciding(partition)
+            if self._is_member(partition) and self._deciding_set(partition)
         }
 
     def _is_member(self, partition: int) -> bool:
         sets = self._epoch.index_sets(partition)
         return any(member.id == self._device.device for members in sets for member in members)
 
-    def _deciding(self, partition: int) -> set[int]:
+    def _deciding_set(self, partition: int) -> set[int]:
         """Return the replica set that knows every decision of a partition.
 
         While a range moves, that is the old set, because joiners may lag.
@@ -118,42 +120,44 @@ class Relearning(CatchUp):
                 return ids
         return set()
 
-    def _partition(self, number: int) -> Member:
-        others = sorted(self._deciding(number) - {self._device.device})
-        return Member(number, self._device, tuple(self._targets[device_id] for device_id in others))
+    def _partition_move(self, number: int) -> PartitionMove:
+        others = sorted(self._deciding_set(number) - {self._device.device})
+        return PartitionMove(
+            number, self._device, tuple(self._targets[device_id] for device_id in others)
+        )
 
-    def _is_chosen(self, partition: Member, holders: list[Target]) -> bool:
+    def _is_chosen(self, partition: PartitionMove, holders: list[Target]) -> bool:
         """Return True if a value accepted by `holders` may be treated as chosen.
 
         If too few intact replicas remain to decide, the newest value held anywhere is the best
         available.
         """
-        members = self._deciding(partition.number)
+        members = self._deciding_set(partition.number)
         intact = [device_id for device_id in members if not self._reported_doubts.get(device_id, 0)]
         undecided = 2 * len(intact) <= len(members)
         return 2 * len(holders) > len(members) or (undecided and bool(holders))
 
-    async def _catch_up(self, partition: Member) -> None:
+    async def _catch_up(self, partition: PartitionMove) -> None:
         """Catch up a partition, then delete the ranges that no other replica has."""
         await super()._catch_up(partition)
-        local_ranges = await self._ranges(self._device, partition.number)
+        local_ranges = await self._list_ranges(self._device, partition.number)
         others = {
-            replica: await self._ranges(replica, partition.number) for replica in partition.old
+            replica: await self._list_ranges(replica, partition.number) for replica in partition.old
         }
         responders = [replica for replica, ranges in others.items() if ranges is not None]
-        if local_ranges is None or not partition.majority(len(responders)):
+        if local_ranges is None or not partition.is_majority(len(responders)):
             raise QuorumNotReady(partition.number)
         for range_id in local_ranges:
             if any(range_id in ranges for ranges in others.values() if ranges is not None):
                 continue
-            page = await self._page(self._device, range_id, b"")
+            page = await self._list_page(self._device, range_id, b"")
             await self._delete_unreplicated(partition, responders, range_id, page.rows)
             if page.truncated:
                 raise QuorumNotReady(partition.number)  # The next attempt handles the rest.
 
-    async def _names(
+    async def _copy_names(
         self,
-        partition: Member,
+        partition: PartitionMove,
         fenced: tuple[Target, ...],
         where: Register,
         floor: bytes,
@@ -161,7 +165,7 @@ class Relearning(CatchUp):
         tables: list[Rows],
     ) -> None:
         """Copy a page of names, then delete those that no other replica holds."""
-        await super()._names(partition, fenced, where, floor, tables=tables)
+        await super()._copy_names(partition, fenced, where, floor, tables=tables)
         *others, local_rows = tables
         peer_names = {name for table in others for name in table}
         strays = [row for name, row in local_rows.items() if name not in peer_names]
@@ -169,7 +173,7 @@ class Relearning(CatchUp):
 
     async def _delete_unreplicated(
         self,
-        partition: Member,
+        partition: PartitionMove,
         responders: Sequence[Target],
         range_id: bytes,
         rows: Iterable[wire.Row[object]],
@@ -185,7 +189,9 @@ class Relearning(CatchUp):
             head = wire.encode(maintenance_wire.Relearned(self._doubt, range_id, strays))
             await self._call(self._device, wire.RELEARNED, head)
 
-    async def _has_intact_majority(self, partition: Member, responders: Sequence[Target]) -> bool:
+    async def _has_intact_majority(
+        self, partition: PartitionMove, responders: Sequence[Target]
+    ) -> bool:
         """Return True if a majority was free of doubt before and after listing rows.
 
         Raises:
@@ -195,9 +201,9 @@ class Relearning(CatchUp):
         for replica in responders:
             before, now = (
                 self._reported_doubts.get(replica.device),
-                (await _doubts(replica)).get(replica.device),
+                (await _fetch_doubts(replica)).get(replica.device),
             )
             if before is None or now is None:
                 raise QuorumNotReady(partition.number)
             intact_count += not (before or now)
-        return partition.majority(intact_count)
+        return partition.is_majority(intact_count)

@@ -10,7 +10,7 @@ from core.errors import Unavailable
 from objectd import maintenance_wire, wire
 from store.cluster import Target
 from store.repair.peers import call_for_body
-from store.repair.plan import Table
+from store.repair.plan import DeviceSummary
 
 PAGE_ROWS = 5000
 
@@ -23,31 +23,33 @@ class _Keyed(Protocol):
 R = TypeVar("R", bound=_Keyed)
 
 
-async def fetch(target: Target) -> Table:
+async def fetch(target: Target) -> DeviceSummary:
     """Fetch one device's table, or raise Unavailable if it does not respond."""
-    pieces = await _rows(target, wire.PARTITIONS, maintenance_wire.decode_pieces)
-    ranges = await _rows(target, wire.RANGE_PARTITIONS, maintenance_wire.decode_range_tallies)
-    return Table(
+    pieces = await _fetch_rows(target, wire.PARTITIONS, maintenance_wire.decode_pieces)
+    ranges = await _fetch_rows(target, wire.RANGE_PARTITIONS, maintenance_wire.decode_range_tallies)
+    return DeviceSummary(
         {(row.policy, row.partition, row.fragment): row for row in pieces},
         {row.partition: row for row in ranges},
     )
 
 
-async def fetch_all(targets: Iterable[Target]) -> dict[int, Table]:
+async def fetch_all(targets: Iterable[Target]) -> dict[int, DeviceSummary]:
     """Fetch the tables of all responding devices, keyed by device ID."""
 
-    async def try_fetch(target: Target) -> tuple[int, Table | None]:
+    async def try_fetch(target: Target) -> tuple[int, DeviceSummary | None]:
         try:
             return target.device, await fetch(target)
         except Unavailable:
             return target.device, None
 
-    fetches: list[Awaitable[tuple[int, Table | None]]] = [try_fetch(target) for target in targets]
+    fetches: list[Awaitable[tuple[int, DeviceSummary | None]]] = [
+        try_fetch(target) for target in targets
+    ]
     results = await asyncio.gather(*fetches)
     return {device: table for device, table in results if table is not None}
 
 
-async def _rows(
+async def _fetch_rows(
     target: Target, operation: int, decode: Callable[[bytes | memoryview], list[R]]
 ) -> list[R]:
     rows: list[R] = []

@@ -23,7 +23,7 @@ BUSY_CALLS_S = 2.0  # Client calls per second above which a device counts as bus
 IDLE_AFTER_S = 2.0  # Time without client load before the rate returns to full speed.
 LAG_S = 0.010  # Timer delay that indicates CPU contention.
 HALVE_EVERY_S = 0.2  # A lower rate needs this long to take effect.
-RISE = 1.03  # Rate multiplier applied for each punctual timer.
+INCREASE_FACTOR = 1.03  # Rate multiplier applied for each punctual timer.
 
 
 class Throttle:
@@ -83,7 +83,9 @@ class Throttle:
     def record_lag(self, late_s: float, now_s: float) -> None:
         """Adapt the rate to a timer's delay. This is called many times a second."""
         if late_s < LAG_S:
-            self._adaptive_bytes_s = min(self._busy_bytes_s, self._adaptive_bytes_s * RISE)
+            self._adaptive_bytes_s = min(
+                self._busy_bytes_s, self._adaptive_bytes_s * INCREASE_FACTOR
+            )
         elif now_s - self._halved_s > HALVE_EVERY_S:
             self._halved_s = now_s
             lowest = min(BUSY_BYTES_S_MIN, self._busy_bytes_s)

@@ -13,8 +13,8 @@ from core.errors import RingstackError
 from store.capacity import CACHE_S, LOW_SPACE_DELAY_S, Capacity
 from store.cluster import Cluster
 from store.repair.throttle import Throttle
-from store.sweep.orphans import Orphans, Swept
-from store.sweep.tombstones import Tombstones
+from store.sweep.orphans import OrphanSweep, SweepResult
+from store.sweep.tombstones import TombstoneSweep
 
 log = logging.getLogger("ringstack.sweep")
 
@@ -32,45 +32,45 @@ async def run_forever(cluster: Cluster, node: str) -> None:
 
     One runner is enough. Two concurrent runners only postpone each other.
     """
-    await asyncio.gather(_tombstones(cluster, node), _orphans(cluster, node))
+    await asyncio.gather(_tombstone_loop(cluster, node), _orphan_loop(cluster, node))
 
 
 def _is_sweeper(cluster: Cluster, node: str) -> bool:
     return cluster.epoch.devices[0].node == node
 
 
-async def _tombstones(cluster: Cluster, node: str) -> None:
-    sweep = Tombstones(cluster, Throttle(RATE_BYTES_S))
+async def _tombstone_loop(cluster: Cluster, node: str) -> None:
+    sweep = TombstoneSweep(cluster, Throttle(RATE_BYTES_S))
     while True:
         await asyncio.sleep(TOMBSTONES_EVERY_S * (0.75 + 0.5 * cluster.env.random()))
         if not _is_sweeper(cluster, node):
             continue
-        result = await sweep.one_pass()
+        result = await sweep.run_pass()
         if result.names:
             log.info("%d tombstones were reclaimed", result.names)
 
 
-async def _orphans(cluster: Cluster, node: str) -> None:
-    sweep, capacity = Orphans(cluster, Throttle(RATE_BYTES_S)), Capacity(cluster)
+async def _orphan_loop(cluster: Cluster, node: str) -> None:
+    sweep, capacity = OrphanSweep(cluster, Throttle(RATE_BYTES_S)), Capacity(cluster)
     loop = asyncio.get_running_loop()
     next_check_s = loop.time() + CHECK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
     while True:
         await asyncio.sleep(CACHE_S)
         if not _is_sweeper(cluster, node):
             continue
-        if await capacity.low_s() is not None:
+        if await capacity.low_duration_s() is not None:
             await _collect_urgently(sweep, capacity)
         if loop.time() < next_check_s:
             continue
         next_check_s = loop.time() + CHECK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
         try:
-            if await sweep.due(SWEEP_EVERY_US):
-                _log_pass(await sweep.one_pass())
+            if await sweep.is_due(SWEEP_EVERY_US):
+                _log_pass(await sweep.run_pass())
         except RingstackError as error:
             log.debug("no sweep yet: %s", error.message)
 
 
-async def _collect_urgently(sweep: Orphans, capacity: Capacity) -> None:
+async def _collect_urgently(sweep: OrphanSweep, capacity: Capacity) -> None:
     """Run one pass while a device is nearly full, then pause in proportion to its duration.
 
     Only a pass can free blobs that a copy has shared, or that a killed proxy had queued for
@@ -85,12 +85,12 @@ async def _collect_urgently(sweep: Orphans, capacity: Capacity) -> None:
         deadline_s = loop.time() + LOW_SPACE_DELAY_S
         while loop.time() < deadline_s:
             await asyncio.sleep(CACHE_S)
-            if await capacity.low_s() is None:
+            if await capacity.low_duration_s() is None:
                 return False
         scan_start_s = loop.time()
         return True
 
-    result = await sweep.one_pass(wait_for_transfers)
+    result = await sweep.run_pass(wait_for_transfers)
     if result.dropped:
         _log_pass(result)
     if scan_start_s is None:
@@ -99,7 +99,7 @@ async def _collect_urgently(sweep: Orphans, capacity: Capacity) -> None:
         await asyncio.sleep(URGENT_PAUSE_FACTOR * (loop.time() - scan_start_s))
 
 
-def _log_pass(result: Swept) -> None:
+def _log_pass(result: SweepResult) -> None:
     log.info(
         "sweep %d: %d old blobs checked, %d dropped%s",
         *(result.generation, result.scanned, result.dropped),

@@ -46,7 +46,7 @@ META_BYTES = 256  # Throttle cost of one record.
 SortKey = tuple[int, bytes]  # Partition and blob ID.
 
 
-class Swept(NamedTuple):
+class SweepResult(NamedTuple):
     """Result of a sweep pass. `problem` is why it was postponed, or empty."""
 
     generation: int
@@ -61,7 +61,7 @@ class _Candidate(msgspec.Struct, gc=False):
     devices: list[int]
 
 
-class Orphans:
+class OrphanSweep:
     """Coordinator of the orphan sweep.
 
     `broken` disables rules, to prove that the simulator detects the violation.
@@ -76,7 +76,7 @@ class Orphans:
         broken: frozenset[str] = frozenset(),
     ) -> None:
         self._cluster = cluster
-        self._pace = throttle
+        self._throttle = throttle
         self._slice_blobs = slice_blobs
         self._skips_grace = "sweep-without-grace" in broken
         self._tables = (False,) if "sweep-forgets-replaced" in broken else (False, True)
@@ -87,7 +87,7 @@ class Orphans:
         self.scanned = 0
         self.dropped = 0
 
-    async def due(self, every_us: int) -> bool:
+    async def is_due(self, every_us: int) -> bool:
         """Return True if a pass is unfinished or none has begun within `every_us`.
 
         The interval must have elapsed by both the devices' clocks and the local one. A device whose
@@ -101,9 +101,9 @@ class Orphans:
         since_us = self._cluster.env.wall_us() - max(state.started_us for state in states)
         elapsed_us = (asyncio.get_running_loop().time() - self._started_s) * 1e6
         is_time = elapsed_us >= every_us and not 0 <= since_us < every_us
-        return _unfinished(states) is not None or is_time
+        return _unfinished_generation(states) is not None or is_time
 
-    async def one_pass(self, may_sweep: Callable[[], Awaitable[bool]] | None = None) -> Swept:
+    async def run_pass(self, may_sweep: Callable[[], Awaitable[bool]] | None = None) -> SweepResult:
         """Start a pass or resume a postponed one, and delete the unreferenced blobs.
 
         Args:
@@ -126,7 +126,7 @@ class Orphans:
         except RingstackError as error:
             problem = error.message
             log.info("the sweep is postponed: %s", problem)
-        return Swept(self._generation, self.scanned, self.dropped, problem)
+        return SweepResult(self._generation, self.scanned, self.dropped, problem)
 
     # -- Beginning and ending a pass --------------------------------------------------------------
 
@@ -142,7 +142,7 @@ class Orphans:
 
     async def _begin(self) -> None:
         states = (await self._states()).values()
-        number = _unfinished(states) or max(state.number for state in states) + 1
+        number = _unfinished_generation(states) or max(state.number for state in states) + 1
         for target in self._targets.values():
             frame = await self._call(target, wire.BEGIN_SWEEP, maintenance_wire.SweepCall(number))
             state = maintenance_wire.decode_generation(frame.head)
@@ -165,7 +165,7 @@ class Orphans:
     ) -> Frame:
         """Call a device, raising Unavailable unless it replies OK from the same ring."""
         head = b"" if call is None else wire.encode(call)
-        frame = await peers.reach(target.link, operation, target.device, head)
+        frame = await peers.call_with_timeout(target.link, operation, target.device, head)
         if (
             frame.status == wire.CORRUPT
             and isinstance(call, maintenance_wire.ReferencesCall)
@@ -183,7 +183,7 @@ class Orphans:
     async def _sweep(self) -> None:
         after = b""
         while True:
-            candidates, after = await self._slice(after)
+            candidates, after = await self._next_slice(after)
             self.scanned += len(candidates)
             if candidates:
                 await self._exclude_referenced(candidates)
@@ -192,14 +192,14 @@ class Orphans:
             if not after:
                 return
 
-    async def _slice(self, after: bytes) -> tuple[dict[bytes, _Candidate], bytes]:
+    async def _next_slice(self, after: bytes) -> tuple[dict[bytes, _Candidate], bytes]:
         """Return the next blobs that are old on every device, and the following cursor."""
         limit = max(1, self._slice_blobs // max(1, len(self._targets)))
         candidates: dict[bytes, _Candidate] = {}
         young: set[bytes] = set()
         ends: list[SortKey] = []
         for target in self._targets.values():
-            end = await self._list(target, after, limit, candidates, young)
+            end = await self._list_blobs(target, after, limit, candidates, young)
             if end is not None:
                 ends.append(end)
         for blob in young:
@@ -211,7 +211,7 @@ class Orphans:
             blob: candidate for blob, candidate in candidates.items() if self._sort_key(blob) <= end
         }, end[1] + b"\xff"
 
-    async def _list(
+    async def _list_blobs(
         self,
         target: Target,
         after: bytes,
@@ -239,7 +239,7 @@ class Orphans:
             after = page[-1].blob + bytes((page[-1].fragment,))
             if count >= limit:
                 return self._sort_key(page[-1].blob)
-            await self._pace.spend(0)
+            await self._throttle.spend(0)
 
     def _sort_key(self, blob: bytes) -> SortKey:
         return self._cluster.epoch.partition(blob), blob
@@ -267,7 +267,7 @@ class Orphans:
             frame = await self._call(target, wire.REFERENCES, call)
             page = maintenance_wire.decode_references(frame.body)
             yield page.rows
-            await self._pace.spend(sum(len(row.meta) for row in page.rows) + META_BYTES)
+            await self._throttle.spend(sum(len(row.meta) for row in page.rows) + META_BYTES)
             after = page.after
             if not after:
                 return
@@ -296,7 +296,7 @@ class Orphans:
             await self._call(target, wire.GENERATION)
 
 
-def _unfinished(states: Collection[maintenance_wire.GenerationState]) -> int | None:
+def _unfinished_generation(states: Collection[maintenance_wire.GenerationState]) -> int | None:
     """Return the generation of a pass that can be resumed, or None.
 
     Every device in that generation must still know which records it held.

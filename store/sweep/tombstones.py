@@ -22,12 +22,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from core.ballot import clock_of, had_by_all
+from core.ballot import clock_of, mark_on_all_replicas
 from core.errors import RingstackError, Unavailable
 from core.limits import LINEAGE_WINDOW_US
 from objectd import maintenance_wire, wire
 from store.cluster import Cluster, Target
-from store.repair.peers import call_for_body, newest_common_floor, reach
+from store.repair.peers import call_for_body, call_with_timeout, newest_common_floor
 from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.sweep")
@@ -36,20 +36,20 @@ RANGES_PAGE = 500
 NAMES_PER_CALL = 500  # A call's header must fit in one frame.
 # No proposer checks for its own earlier write after this long.
 OLDER_THAN_US = 10 * LINEAGE_WINDOW_US
-EVERYTHING = b"\xff" * 16
+MAX_BALLOT = b"\xff" * 16
 NAME_BYTES = 64  # Throttle cost of one name.
 
 Name = tuple[bytes, bytes]
 
 
-class Reclaimed(NamedTuple):
+class ReclaimResult(NamedTuple):
     """Result of one pass. `complete` means that all replicas of all ranges responded."""
 
     names: int
     complete: bool
 
 
-class Tombstones:
+class TombstoneSweep:
     """Coordinator of tombstone reclamation.
 
     `broken` disables rules, to prove that the simulator detects the violation.
@@ -64,36 +64,38 @@ class Tombstones:
         broken: frozenset[str] = frozenset(),
     ) -> None:
         self._cluster = cluster
-        self._pace = throttle
+        self._throttle = throttle
         self._older_than_us = older_than_us
         self._broken = broken
-        self._names = 0
+        self._reclaimed_count = 0
 
-    async def one_pass(self) -> Reclaimed:
+    async def run_pass(self) -> ReclaimResult:
         """Process every range once, finding it through its first replica."""
-        self._names = 0
+        self._reclaimed_count = 0
         complete = True
         for device in self._cluster.targets:
             try:
-                complete = await self._ranges_of(device) and complete
+                complete = await self._sweep_device(device) and complete
             except RingstackError as error:
                 log.debug(
                     "listing the ranges of device %d failed: %s", device.device, error.message
                 )
                 complete = False
-        return Reclaimed(self._names, complete)
+        return ReclaimResult(self._reclaimed_count, complete)
 
-    async def _ranges_of(self, device: Target) -> bool:
+    async def _sweep_device(self, device: Target) -> bool:
         after, complete = b"", True
         while True:
             head = wire.encode(maintenance_wire.RangesCall(after, RANGES_PAGE))
             page = maintenance_wire.decode_ranges(
                 await call_for_body(device.link, wire.RANGES, device.device, head)
             )
-            range_ids = [row.range_id for row in page if self._first(row.range_id) == device.device]
+            range_ids = [
+                row.range_id for row in page if self._first_replica(row.range_id) == device.device
+            ]
             for range_id in await self._with_tombstones(device, range_ids):
                 try:
-                    await self._range(range_id)
+                    await self._sweep_range(range_id)
                 except RingstackError as error:
                     log.debug(
                         "reclaiming the tombstones of range %s failed: %s",
@@ -105,7 +107,7 @@ class Tombstones:
                 return complete
             after = page[-1].range_id
 
-    def _first(self, range_id: bytes) -> int:
+    def _first_replica(self, range_id: bytes) -> int:
         return self._cluster.index_replicas(range_id).targets[0].device
 
     async def _with_tombstones(self, device: Target, ranges: list[bytes]) -> list[bytes]:
@@ -123,7 +125,7 @@ class Tombstones:
         head = wire.encode(wire.StatsCall(ranges, [wire.ANY_CONFIG] * len(ranges)))
         return wire.decode_stats(await call_for_body(device.link, wire.STATS, device.device, head))
 
-    async def _range(self, range_id: bytes) -> None:
+    async def _sweep_range(self, range_id: bytes) -> None:
         """Reclaim one range's old tombstones. Raise Unavailable if a replica is down."""
         targets, majority, config = self._cluster.index_replicas(range_id)
         if len(majority.sets) > 1:
@@ -134,7 +136,7 @@ class Tombstones:
         floor, common_floor = min(floors), newest_common_floor(floors)
         after = b""
         while True:
-            head = wire.encode(maintenance_wire.TombstonesCall(range_id, config, after, EVERYTHING))
+            head = wire.encode(maintenance_wire.TombstonesCall(range_id, config, after, MAX_BALLOT))
             page = maintenance_wire.decode_tombstones(
                 await call_replica(targets[0], wire.TOMBSTONES, head)
             )
@@ -146,7 +148,9 @@ class Tombstones:
                         targets, maintenance_wire.Floor(range_id, config, highest, common_floor)
                     )
                     floor = highest
-                reached_floor = b"" if "tombstone-early" in self._broken else had_by_all(highest)
+                reached_floor = (
+                    b"" if "tombstone-early" in self._broken else mark_on_all_replicas(highest)
+                )
                 await self._reclaim(
                     targets, maintenance_wire.RowsCall(range_id, config, names, reached_floor)
                 )
@@ -165,7 +169,9 @@ class Tombstones:
         ahead_us = clock.now_us() - self._older_than_us
 
         def old(created_us: int) -> bool:
-            return created_us <= (ahead_us if created_us > wall_us else wall_us - self._older_than_us)
+            return created_us <= (
+                ahead_us if created_us > wall_us else wall_us - self._older_than_us
+            )
 
         return [(name, ballot) for name, ballot in names if old(clock_of(ballot))]
 
@@ -182,17 +188,17 @@ class Tombstones:
             everywhere = [
                 name
                 for position, name in enumerate(names)
-                if self._all(presence[position] for presence in presence_by_device.values())
+                if self._held_by_all(presence[position] for presence in presence_by_device.values())
             ]
-            await self._pace.spend(NAME_BYTES * len(names))
+            await self._throttle.spend(NAME_BYTES * len(names))
             if everywhere:
                 part = msgspec.structs.replace(call, rows=everywhere)
                 done = await self._call_all(
                     targets, wire.RECLAIM, part, maintenance_wire.decode_count
                 )
-                self._names += max(done.values())
+                self._reclaimed_count += max(done.values())
 
-    def _all(self, answers: Iterable[bool]) -> bool:
+    def _held_by_all(self, answers: Iterable[bool]) -> bool:
         """Return True if every replica holds the tombstone."""
         # Mutant: a majority of the responses is enough.
         if "tombstone-early" in self._broken:
@@ -235,7 +241,7 @@ async def call_replica(target: Target, operation: int, head: bytes) -> bytes | m
     Raises:
         Unavailable: The replica does not respond, or the range has moved.
     """
-    frame = await reach(target.link, operation, target.device, head)
+    frame = await call_with_timeout(target.link, operation, target.device, head)
     if frame.status != wire.OK:
         raise Unavailable("NoAnswer", f"device {target.device} answers {frame.status}")
     return frame.body

@@ -24,7 +24,7 @@ import msgspec
 from core.auth.authenticator import Authenticator
 from core.auth.keyring import Keyring
 from core.auth.revocation import RevocationList
-from core.auth.token import seal
+from core.auth.token import encrypt_identity
 from core.installation import Installation
 from core.real import RealEnv
 from tests.access.things import PLACE, THINGS
@@ -227,7 +227,7 @@ class Cloud:
         assert keyring.primary is not None
         identity = Authenticator(env, keyring, RevocationList()).verify(self.victim)
         ended = msgspec.structs.replace(identity, expires_us=env.wall_us() - 1_000_000)
-        return seal(keyring.primary, env.random_bytes(12), ended)
+        return encrypt_identity(keyring.primary, env.random_bytes(12), ended)
 
     # -- Resources --------------------------------------------------------------------------------
 

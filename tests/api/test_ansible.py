@@ -24,7 +24,7 @@ PACKAGES = ("ansible==11.13.0", "openstacksdk==4.5.0")
 @pytest.fixture
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """A cloud that runs guests."""
-    with tool_install.alone():
+    with tool_install.install_lock():
         compute_prerequisites.install()
         guest_image.install_tools()
     running = RunningCloud(tmp_path_factory.mktemp("ansible") / "data")

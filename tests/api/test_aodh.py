@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from tests.support import tempest_run, tool_install
-from tests.support.served_harness import ServedSite
-from tests.support.telemetry_harness import MeterSite
+from tests.support.served_harness import ServedHarness
+from tests.support.telemetry_harness import TelemetryHarness
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 VENV = Path(__file__).parents[2] / ".venv" / "aodh"
@@ -28,10 +28,10 @@ SKIPPED_BY_ITSELF = 3  # The suite skips these on every cloud because of Aodh bu
 
 
 @pytest.fixture
-def served(tmp_path: Path) -> Iterator[ServedSite]:
+def served(tmp_path: Path) -> Iterator[ServedHarness]:
     """The API, served on a dedicated port."""
     (tmp_path / "site").mkdir()
-    site = ServedSite(MeterSite(tmp_path / "site"), alarming="/alarming")
+    site = ServedHarness(TelemetryHarness(tmp_path / "site"), alarming="/alarming")
     yield site
     site.close()
 
@@ -42,7 +42,7 @@ def tools() -> Path:
     return tool_install.environment(VENV, *PACKAGES)
 
 
-def test_aodh_live_suite_passes(served: ServedSite, tools: Path, tmp_path: Path) -> None:
+def test_aodh_live_suite_passes(served: ServedHarness, tools: Path, tmp_path: Path) -> None:
     workspace = tmp_path / "workspace"
     available = {"aodh": True, "gnocchi": True, "ceilometer": False, "sg_core": False}
     text = tempest_run.configuration(served, workspace, service_available=available)
@@ -53,7 +53,9 @@ def test_aodh_live_suite_passes(served: ServedSite, tools: Path, tmp_path: Path)
     assert counts == {"ok": 43, "SKIPPED": SKIPPED_BY_ITSELF}, output[-20_000:]
 
 
-def test_aodhclient_functional_tests_pass(served: ServedSite, tools: Path, tmp_path: Path) -> None:
+def test_aodhclient_functional_tests_pass(
+    served: ServedHarness, tools: Path, tmp_path: Path
+) -> None:
     """The client's tests run the `aodh` command with every alarm type."""
     config, auth = tmp_path / "clouds.yaml", dict[str, str]()
     for name in ("auth_url", "username", "password", "project_name"):
@@ -76,7 +78,7 @@ def test_aodhclient_functional_tests_pass(served: ServedSite, tools: Path, tmp_p
     assert done.returncode == 0, done.stderr[-20_000:]
 
 
-def test_threshold_alarm_scenario_with_real_metrics(served: ServedSite, tools: Path) -> None:
+def test_threshold_alarm_scenario_with_real_metrics(served: ServedHarness, tools: Path) -> None:
     """Runs the Aodh and Gnocchi scenario from OpenStack's telemetry suite."""
     token = served.site.token("admin")
     env = {

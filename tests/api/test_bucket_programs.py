@@ -119,7 +119,7 @@ def test_javascript_sdk_bucket_features(cloud: RunningCloud) -> None:
     """Covers the Go test's features, plus streams of unknown length, CORS and forms."""
     directory = HOME / "javascript"
     shutil.copytree(PROGRAMS / "javascript", directory, dirs_exist_ok=True)
-    with tool_install.alone():
+    with tool_install.install_lock():
         options = ("--no-package-lock", "--no-audit", "--no-fund", "--silent")
         tool_install.run("npm", "install", "--prefix", directory, *options)
     cloud.run("node", directory / "bucket.mjs", "javascript-sdk")

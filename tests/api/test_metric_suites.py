@@ -12,8 +12,8 @@ from core.api.server import ApiServer
 from core.sql import rows
 from meterd import tables
 from tests.support import tool_install
-from tests.support.gnocchi_harness import GnocchiSite, gabbi
-from tests.support.telemetry_harness import MeterSite
+from tests.support.gnocchi_harness import GnocchiHarness, gabbi
+from tests.support.telemetry_harness import TelemetryHarness
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 VENV = Path(__file__).parents[2] / ".venv" / "metric"
@@ -74,7 +74,7 @@ def tools() -> Path:
 
 def test_openstack_live_suite_passes(tools: Path, tmp_path: Path) -> None:
     """All tests run with an administrator's token."""
-    site = MeterSite(tmp_path)
+    site = TelemetryHarness(tmp_path)
     variables = {
         "GNOCCHI_SERVICE_URL": "{url}",
         "GNOCCHI_SERVICE_TOKEN": site.token("admin"),
@@ -94,14 +94,14 @@ def of_file(python: Path, file: Path, directory: Path) -> str:
     tests.mkdir(parents=True)
     shutil.copy(file, tests)
     (directory / "metric.yaml").write_text('"create resource": ""')  # As in Gnocchi.
-    site = GnocchiSite(directory)
+    site = GnocchiHarness(directory)
     site.run(empty(site))
     output: str = site.run(gabbi(ApiServer(site.app.handle), python, tests))
     site.close()
     return output
 
 
-async def empty(site: GnocchiSite) -> None:
+async def empty(site: GnocchiHarness) -> None:
     """Delete the default archive policies, rules and resource types."""
     async with site.database.write() as db:
         for table in (tables.archive_policy_rule, tables.archive_policy):

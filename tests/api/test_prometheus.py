@@ -19,8 +19,8 @@ from urllib.parse import urlencode
 import pytest
 
 from tests.support import tool_install
-from tests.support.remote_write import encoded
-from tests.support.telemetry_harness import MeterSite
+from tests.support.remote_write import encode_series
+from tests.support.telemetry_harness import TelemetryHarness
 
 pytestmark = pytest.mark.slow
 START_S = 1_767_225_600  # 2026-01-01
@@ -242,18 +242,18 @@ def judge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Judge]:
     tool_install.debian(lambda: set() if which("prometheus") else {"prometheus"})
     server = Judge(tmp_path_factory.mktemp("prometheus"))
     server.wait()
-    assert server.request("/api/v1/write", encoded(data()), HEADERS)[0] == 204
+    assert server.request("/api/v1/write", encode_series(data()), HEADERS)[0] == 204
     yield server
     server.end()
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
-    meter_site = MeterSite(tmp_path_factory.mktemp("meters"))
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
+    meter_site = TelemetryHarness(tmp_path_factory.mktemp("meters"))
     sent = meter_site.call(
         "POST",
         "/api/v1/write",
-        raw=encoded(data()),
+        raw=encode_series(data()),
         prefix="/prometheus",
         content_type="application/x-protobuf",
     )
@@ -286,7 +286,7 @@ def in_order(data: Any, query: str) -> Any:
 
 
 @pytest.mark.parametrize("query", QUERIES)
-def test_query_result_matches_prometheus(judge: Judge, site: MeterSite, query: str) -> None:
+def test_query_result_matches_prometheus(judge: Judge, site: TelemetryHarness, query: str) -> None:
     moment = {"query": query, "time": START_S + 2000.5}
     steps = {"query": query, "start": START_S - 100, "end": END_S + 400, "step": "47"}
     for path, parameters in (("/api/v1/query", moment), ("/api/v1/query_range", steps)):

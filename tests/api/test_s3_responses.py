@@ -37,7 +37,7 @@ def suite(tools: Path) -> Path:
     """Download moto's sources, which contain its tests, and return their directory."""
     source_dir = HOME / f"moto-{VERSION}"
     if not source_dir.exists():
-        with tool_install.alone():
+        with tool_install.install_lock():
             sources = ("--no-deps", "--no-binary", "moto", f"moto=={VERSION}")
             tool_install.run(tools / "pip", "download", "--quiet", *sources, "--dest", HOME)
             tool_install.run("tar", "-xzf", HOME / f"moto-{VERSION}.tar.gz", "-C", HOME)

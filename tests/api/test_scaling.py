@@ -48,7 +48,7 @@ def test_autoscaling_groups_follow_guest_load(
         *tempest_run.SERVICES,
         service_available=dict.fromkeys(SERVICES, True),
         compute={"flavor_ref": flavor.stdout.strip()},
-        scenario={"img_file": guest_image.image(), "img_disk_format": "raw"},
+        scenario={"img_file": guest_image.ensure_image(), "img_disk_format": "raw"},
         telemetry={
             "alarm_granularity": GRANULARITY_S,
             "alarm_threshold": int(BUSY_SHARE * GRANULARITY_S * 1e9),

@@ -16,16 +16,16 @@ import pytest
 
 from cli.guest import image as guest_image
 from tests.support import tempest_run
-from tests.support.two_node_lab import Machines, until
+from tests.support.two_node_lab import TwoNodeLab, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 TIMEOUT_S = 3600
 
 
 @pytest.fixture
-def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
+def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoNodeLab]:
     """Two machines that run guests."""
-    cluster = Machines(tmp_path_factory.mktemp("two"))
+    cluster = TwoNodeLab(tmp_path_factory.mktemp("two"))
     services = "/compute/v2.1/os-services?binary=nova-compute"
     until(
         lambda: (
@@ -38,7 +38,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
     cluster.end()
 
 
-def configuration(machines: Machines, workspace: Path) -> str:
+def configuration(machines: TwoNodeLab, workspace: Path) -> str:
     """Return a tempest.conf with all implemented features and SSH via floating IPs."""
     image = machines.id_of("/image/v2/images", "guest")
     flavors = "/compute/v2.1/flavors"
@@ -70,7 +70,7 @@ def configuration(machines: Machines, workspace: Path) -> str:
             "public_network_id": machines.id_of("/network/v2.0/networks", "public"),
             "floating_network_name": "public",
         },
-        scenario={"img_file": guest_image.image(), "img_disk_format": "raw"},
+        scenario={"img_file": guest_image.ensure_image(), "img_disk_format": "raw"},
         network_feature_enabled={"api_extensions": "all", "ipv6": True},
         validation={
             "image_ssh_user": "root",
@@ -81,7 +81,7 @@ def configuration(machines: Machines, workspace: Path) -> str:
     )
 
 
-def test_tempest_scenario_suite(machines: Machines, tmp_path: Path) -> None:
+def test_tempest_scenario_suite(machines: TwoNodeLab, tmp_path: Path) -> None:
     """All applicable scenarios pass."""
     workspace = tmp_path / "workspace"
     regex = os.environ.get("TEMPEST_SCENARIO", r"^tempest\.scenario")

@@ -15,7 +15,7 @@ from proxy.archiving_store import ArchivingStore
 from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
 from proxy.encryption.bucket_default import BucketEncryption, encode_default
 from proxy.encryption.envelope import CUSTOMER, Method
-from proxy.encryption.master_keys import FixedMasters, StoredKeys
+from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
 from store.contract import Store
@@ -38,9 +38,9 @@ def on_retaining(request: pytest.FixtureRequest, on_store: OnStore) -> OnStore:
         archiving = ArchivingStore(below, env)
         store: Store = archiving
         if request.param == "encrypted":
-            masters = FixedMasters(b"m" * 32)
+            masters = FixedMasterKeys(b"m" * 32)
             store = EncryptedStore(archiving, env, masters, StoredKeys(below, env, masters))
-            archiving.copies_by = store
+            archiving.copy_store = store
             rule = BucketEncryption("AES256", "", bucket_key=False, blocks_customer_keys=False)
             await store.update_container(A, C, {ENCRYPTION: encode_default(rule)})
         await store.create_container(A, "old", policy=None, change={})
@@ -136,9 +136,9 @@ def test_sse_c_object_is_neither_archived_nor_replaced(
 
     async def work(below: Store) -> None:
         env = RealEnv()
-        archiving, masters = ArchivingStore(below, env), FixedMasters(b"m" * 32)
+        archiving, masters = ArchivingStore(below, env), FixedMasterKeys(b"m" * 32)
         store = EncryptedStore(archiving, env, masters, StoredKeys(below, env, masters))
-        archiving.copies_by = store
+        archiving.copy_store = store
         await store.create_container(A, "old", policy=None, change={})
         await store.update_container(A, C, {ARCHIVE: "history/old"})
         secret = store.for_request(SseParameters(Method(CUSTOMER, customer_key=b"c" * 32)))

@@ -17,7 +17,7 @@ import pytest
 from core.env import Disk, File
 from core.real import SMALL_COUNT, RealDisk, write_durably
 from sim.disk import DiskState, SimDisk
-from sim.faults import quiet
+from sim.faults import no_faults
 from tests.support.small_disk import fill, small_disk
 from tests.support.virtual_time import run as run_virtually
 
@@ -29,7 +29,7 @@ def on_real_disk(path: Path) -> Callable[[Work], Any]:
 
 
 def on_simulated_disk(capacity_bytes: int = 1 << 30) -> Callable[[Work], Any]:
-    disk = SimDisk(DiskState(random.Random(1), quiet(), capacity_bytes))
+    disk = SimDisk(DiskState(random.Random(1), no_faults(), capacity_bytes))
     return lambda work: run_virtually(lambda _: work(disk))
 
 
@@ -322,7 +322,7 @@ def test_invalid_append_raises_and_writer_survives(tmp_path: Path) -> None:
 def test_power_loss_keeps_synced_data() -> None:
     """The simulated disk tears unsynced data only in ways that a real disk can."""
     for seed in range(200):
-        platter = DiskState(random.Random(seed), quiet())
+        platter = DiskState(random.Random(seed), no_faults())
 
         async def work(_: Any, platter: DiskState = platter) -> None:
             disk = SimDisk(platter)
@@ -361,7 +361,7 @@ def test_settle_evicts_page_containing_start_offset(tmp_path: Path) -> None:
         file = RealDisk(tmp_path).open_append("log")
         await file.append_synced([b"x" * 1000])
         assert in_memory(tmp_path / "log")
-        file.settle(500)
+        file.flush_and_evict(500)
         assert not in_memory(tmp_path / "log")
         assert await read_all(file) == b"x" * 1000
         file.close()
@@ -375,9 +375,9 @@ def test_removed_file_has_no_name(on_disk: Callable[[Work], Any]) -> None:
     async def work(disk: Disk) -> tuple[bool, bool]:
         file = disk.open_append("a")
         await file.append_synced([b"x"])
-        before = file.named()
+        before = file.is_at_path()
         disk.remove("a")
-        return before, file.named()
+        return before, file.is_at_path()
 
     assert on_disk(work) == (True, False)
 
@@ -388,7 +388,7 @@ def test_missing_directory_reports_no_free_space(tmp_path: Path) -> None:
     disk = RealDisk(tmp_path / "disk")
     file = disk.open_append("a")
     (tmp_path / "disk").rename(tmp_path / "moved")
-    assert (disk.free_bytes(), file.named()) == (0, False)
+    assert (disk.free_bytes(), file.is_at_path()) == (0, False)
     file.close()
 
 

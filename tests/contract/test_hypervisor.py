@@ -26,10 +26,10 @@ from computed.contract import (
     CRASHED,
     PAUSED,
     RUNNING,
-    SCREEN,
     SERIAL,
     STOPPED,
     SUSPENDED,
+    VNC,
     Capacity,
     Disk,
     Domain,
@@ -60,7 +60,7 @@ async def in_memory(root: Path) -> AsyncIterator[Hypervisor]:
 @asynccontextmanager
 async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
     """Run a private libvirtd in a network namespace with one tap device."""
-    with tool_install.alone():
+    with tool_install.install_lock():
         compute_prerequisites.install()
     nbd_tools.install("qemu-img")
     name = f"rs-t{uuid.uuid4().hex[:8]}"
@@ -191,7 +191,7 @@ def test_guest_lifecycle(on_hypervisor: Callable[[Body], None]) -> None:
             await hypervisor.start(SERVER)
         observed = await observed_state(hypervisor)
         assert observed.power == RUNNING
-        screen = await hypervisor.console(SERVER, SCREEN)
+        screen = await hypervisor.console(SERVER, VNC)
         assert await asyncio.to_thread(screen.recv, 100) == b"RFB 003.008\n"
         (await hypervisor.console(SERVER, SERIAL)).close()
         screen.close()
@@ -223,7 +223,7 @@ def test_guest_lifecycle(on_hypervisor: Callable[[Body], None]) -> None:
         assert (facts["state"], facts["num_cpus"], facts["num_disks"]) == ("shutdown", 1, 1)
         assert isinstance(await hypervisor.console_log(SERVER), bytes)
         with pytest.raises(NotFound):
-            await hypervisor.console(SERVER, SCREEN)
+            await hypervisor.console(SERVER, VNC)
         for _ in range(2):
             await hypervisor.destroy(SERVER)
         assert await hypervisor.observe() == {}

@@ -13,15 +13,15 @@ import pytest
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.limits import FRAME_BYTES_MAX
 from core.rpc.link import Link
-from core.sql.fair_lock import ASKER
+from core.sql.fair_lock import REQUESTER
 from meterd import wire
-from meterd.aggregates.offload import CancelCheck, in_thread
+from meterd.aggregates.offload import CancelCheck, run_cancellable
 from meterd.calculations import CALCULATIONS
 from meterd.contract import CONCURRENT_CALCULATIONS, Incoming, Measures
 from meterd.daemon_measures import PER_PROJECT_MAX, DaemonMeasures
 from meterd.local_measures import InProcessMeasures, LocalMeasures
 from meterd.points import MemoryPoints, Points
-from meterd.rpc import Calls
+from meterd.rpc import RpcServer
 from meterd.store.batches import RingBatches
 from meterd.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
@@ -58,7 +58,7 @@ def on_measures(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Wor
         env = FakeClockEnv()
         store = MemoryStore(env.wall_us, POLICIES)
         backend = InProcessMeasures(RingPoints(env, store), RingBatches(env, store))
-        calls = Calls(env, KEY, lambda: backend)
+        calls = RpcServer(env, KEY, lambda: backend)
         await calls.frames.listen(f"unix:{tmp_path}/meterd.sock")
         measures = DaemonMeasures(env, f"unix:{tmp_path}/meterd.sock", KEY)
         await work(measures)
@@ -117,7 +117,7 @@ def test_oversized_request_is_rejected_before_sending() -> None:
     with pytest.raises(Refused):
         wire.encode(b"x" * FRAME_BYTES_MAX)
     with pytest.raises(Refused):
-        list(wire.bodies({A: Incoming([1 << 70], [1.0], 1)}))
+        list(wire.split_into_bodies({A: Incoming([1 << 70], [1.0], 1)}))
 
 
 def test_missing_daemon_raises_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -135,7 +135,7 @@ def test_missing_daemon_raises_unavailable(tmp_path: Path, monkeypatch: pytest.M
 def test_malformed_calls_are_rejected(tmp_path: Path) -> None:
     async def work() -> None:
         env, address = FakeClockEnv(), f"unix:{tmp_path}/meterd.sock"
-        calls = Calls(env, KEY, lambda: LocalMeasures(MemoryPoints()))
+        calls = RpcServer(env, KEY, lambda: LocalMeasures(MemoryPoints()))
         await calls.frames.listen(address)
         link = Link(env, address, KEY)
         assert await link.wait_up(5)
@@ -148,7 +148,7 @@ def test_malformed_calls_are_rejected(tmp_path: Path) -> None:
             200,
         ):
             for body in (b"", b"\xc1", msgspec.msgpack.encode({"a": 1})):
-                assert (await link.ask(operation, 0, b"", body)).status == wire.MALFORMED
+                assert (await link.request(operation, 0, b"", body)).status == wire.MALFORMED
         link.close()
         calls.frames.close()
 
@@ -172,11 +172,11 @@ def test_cancelled_calculations_stop_and_release_slots(
                 loop.call_soon_threadsafe(ended.release)
 
         async def calculate_as(who: str, name: str) -> Any:
-            ASKER.set(who)
+            REQUESTER.set(who)
             return await measures.calculate(name, 1)
 
-        monkeypatch.setitem(CALCULATIONS, "endless", lambda *_: in_thread(for_ever))
-        monkeypatch.setitem(CALCULATIONS, "short", lambda *_: in_thread(lambda _: "done"))
+        monkeypatch.setitem(CALCULATIONS, "endless", lambda *_: run_cancellable(for_ever))
+        monkeypatch.setitem(CALCULATIONS, "short", lambda *_: run_cancellable(lambda _: "done"))
         async with asyncio.timeout(30):
             for _ in range(CONCURRENT_CALCULATIONS):
                 tasks = [

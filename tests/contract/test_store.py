@@ -30,7 +30,7 @@ from store.record import (
     StoredObject,
 )
 from tests.model.memory_store import MemoryStore, select
-from tests.support.encrypted_store import Judged, encrypted
+from tests.support.encrypted_store import ContractAdapter, encrypted
 from tests.support.local_cluster import POLICIES, LocalCluster
 
 Work = Callable[[Store], Awaitable[Any]]
@@ -58,7 +58,9 @@ def on_store(request: pytest.FixtureRequest, tmp_path: Path) -> OnStore:
         async with LocalCluster(tmp_path) as local:
             await local.store.create_container(A, C, policy=None, change={})
             return await work(
-                cast("Store", Judged(encrypted(local.store, local.env, BucketEncryption())))
+                cast(
+                    "Store", ContractAdapter(encrypted(local.store, local.env, BucketEncryption()))
+                )
             )
 
     runner = {"cluster": on_cluster, "model": on_model, "encrypted": on_encrypted}[request.param]

@@ -18,7 +18,7 @@ from volume.contract import BLOCK_BYTES, SIZE_MAX, Disk, Extent, Fenced, Overtak
 from volume.keys import MemoryKeys
 from volume.manager import volumes_on
 from volume.memory import MemoryVolumes
-from volume.tuning import STANDARD, Tuning
+from volume.tuning import DEFAULT_TUNING, Tuning
 
 Work = Callable[[Volumes], Awaitable[Any]]
 OnVolumes = Callable[[Work], Any]
@@ -54,7 +54,7 @@ def create_volumes(kind: str) -> Volumes:
     env = RealEnv()
     if kind == "model":
         return MemoryVolumes(env.wall_us)
-    tuning = SMALL if kind == "small" else STANDARD
+    tuning = SMALL if kind == "small" else DEFAULT_TUNING
     return volumes_on(env, MemoryStore(env.wall_us, POLICIES), MemoryKeys(env), tuning)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.dashboard import browser
 from tests.dashboard.visitor import Visitor
-from tests.support.console_harness import ConsoleSite
+from tests.support.console_harness import ConsoleHarness
 from tests.support.running_cloud import RunningCloud
 
 
@@ -32,9 +32,9 @@ def admin(cloud: RunningCloud) -> Visitor:
 
 
 @pytest.fixture
-def own_site(tmp_path: Path) -> Iterator[ConsoleSite]:
+def own_site(tmp_path: Path) -> Iterator[ConsoleHarness]:
     """An in-process control plane that a single test may modify freely."""
-    opened = ConsoleSite(tmp_path, objects=True)
+    opened = ConsoleHarness(tmp_path, objects=True)
     yield opened
     opened.close()
 

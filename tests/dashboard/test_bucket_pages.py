@@ -10,12 +10,12 @@ import pytest
 
 from core.http.message import Request
 from dashboard.login import TOKENS
-from dashboard.pages.storage.lifecycle import rule_of
+from dashboard.pages.storage.lifecycle import describe_rule
 from dashboard.pages.storage.s3_client import element
 from dashboard.request_context import PageRequest, encode_form_name
 from tests.dashboard.test_identity_pages import add_colleague
 from tests.dashboard.visitor import LoadedPage
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 VIEWS = ("versions", "access", "lifecycle", "protection", "website")
 ACTIONS = {
@@ -60,21 +60,21 @@ HOSTILE = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é\n.txt"
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleSite]:
-    opened = ConsoleSite(tmp_path_factory.mktemp("buckets"), objects=True)
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+    opened = ConsoleHarness(tmp_path_factory.mktemp("buckets"), objects=True)
     yield opened
     opened.close()
 
 
 @pytest.fixture(scope="module")
-def admin(site: ConsoleSite) -> Person:
-    return Person(site)
+def admin(site: ConsoleHarness) -> ConsoleUser:
+    return ConsoleUser(site)
 
 
 class NewBucket:
     """A new bucket, with helpers for direct object requests."""
 
-    def __init__(self, site: ConsoleSite, admin: Person, name: str) -> None:
+    def __init__(self, site: ConsoleHarness, admin: ConsoleUser, name: str) -> None:
         self.name, self.place = name, f"/console/bucket/{name}"
         assert admin.post("/console/buckets", name=name).path == self.place
         self._site, self._admin = site, admin
@@ -107,7 +107,7 @@ def versions_of(page: LoadedPage) -> list[str]:
     ]
 
 
-def test_bucket_pages_make_few_api_calls(site: ConsoleSite, admin: Person) -> None:
+def test_bucket_pages_make_few_api_calls(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """Every page must also render for a new bucket."""
     bucket = NewBucket(site, admin, "fresh")
     bucket.swift_request("PUT", "a", b"1")
@@ -119,14 +119,14 @@ def test_bucket_pages_make_few_api_calls(site: ConsoleSite, admin: Person) -> No
         assert len(page_calls) + len(site.objects.calls) <= OWN_CALLS_MAX, view
 
 
-def test_bucket_names_are_global(site: ConsoleSite, admin: Person) -> None:
+def test_bucket_names_are_global(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The second project sees the error next to the form."""
     NewBucket(site, admin, "one-of-us")
-    refused = Person(site, "demo", "demo").post("/console/buckets", name="one-of-us")
+    refused = ConsoleUser(site, "demo", "demo").post("/console/buckets", name="one-of-us")
     assert "name is not available" in refused.values("//p[@role='alert']/text()")[0]
 
 
-def test_old_versions_can_be_restored(site: ConsoleSite, admin: Person) -> None:
+def test_old_versions_can_be_restored(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """Covers overwritten and deleted objects with hostile names. Removal needs confirmation."""
     bucket = NewBucket(site, admin, "keeps")
     assert "Versioning is enabled" in admin.post(f"{bucket.place}/versions/keep").main
@@ -157,7 +157,9 @@ def test_old_versions_can_be_restored(site: ConsoleSite, admin: Person) -> None:
     assert "Versioning is suspended" in admin.post(f"{bucket.place}/versions/suspend").main
 
 
-def test_deleted_objects_are_listed_in_pages_of_100(site: ConsoleSite, admin: Person) -> None:
+def test_deleted_objects_are_listed_in_pages_of_100(
+    site: ConsoleHarness, admin: ConsoleUser
+) -> None:
     """Existing objects are skipped, and the delete prompt mentions that it can be undone."""
     bucket = NewBucket(site, admin, "many-deleted")
     assert "permanently?" in admin.post(f"{bucket.place}/delete", object=["000"]).main
@@ -178,7 +180,7 @@ def test_deleted_objects_are_listed_in_pages_of_100(site: ConsoleSite, admin: Pe
     assert left.values("//tbody//a/@title") == ["101", "102"]
 
 
-def test_versioned_bucket_can_be_purged(site: ConsoleSite, admin: Person) -> None:
+def test_versioned_bucket_can_be_purged(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """After confirmation, a deleted object's versions go. Objects with similar names stay."""
     bucket = NewBucket(site, admin, "emptied")
     admin.post(f"{bucket.place}/versions/keep")
@@ -195,7 +197,9 @@ def test_versioned_bucket_can_be_purged(site: ConsoleSite, admin: Person) -> Non
     assert "is no longer deleted" in again.main
 
 
-def test_removing_last_version_redirects_to_its_folder(site: ConsoleSite, admin: Person) -> None:
+def test_removing_last_version_redirects_to_its_folder(
+    site: ConsoleHarness, admin: ConsoleUser
+) -> None:
     bucket = NewBucket(site, admin, "single")
     admin.post(f"{bucket.place}/versions/keep")
     bucket.swift_request("PUT", "x/y", b"")
@@ -204,7 +208,7 @@ def test_removing_last_version_redirects_to_its_folder(site: ConsoleSite, admin:
     assert (left.path, left.status) == (bucket.place, 200)
 
 
-def test_version_retention_and_legal_hold(site: ConsoleSite, admin: Person) -> None:
+def test_version_retention_and_legal_hold(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """Governance can be bypassed explicitly. Compliance needs confirmation and is final."""
     bucket = NewBucket(site, admin, "locks")
     assert "enable versioning first" in admin.get(f"{bucket.place}/protection").main
@@ -240,7 +244,7 @@ def test_version_retention_and_legal_hold(site: ConsoleSite, admin: Person) -> N
     assert admin.post(f"{version_path}/retain", **about, bypass="yes").status == 400
 
 
-def test_bucket_can_be_made_public_and_private(site: ConsoleSite, admin: Person) -> None:
+def test_bucket_can_be_made_public_and_private(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The prompt shows the object count. Blocking public access overrides the policy."""
     bucket = NewBucket(site, admin, "opened")
     for name in ("public/a", "public/b", "secret"):
@@ -264,7 +268,9 @@ def test_bucket_can_be_made_public_and_private(site: ConsoleSite, admin: Person)
     assert bucket.read_anonymously("public/a") == 403
 
 
-def test_blocking_public_access_overrides_container_acl(site: ConsoleSite, admin: Person) -> None:
+def test_blocking_public_access_overrides_container_acl(
+    site: ConsoleHarness, admin: ConsoleUser
+) -> None:
     """Projects named in the ACL keep their access."""
     bucket = NewBucket(site, admin, "listed")
     bucket.swift_request("PUT", "a", b"")
@@ -279,7 +285,7 @@ def test_blocking_public_access_overrides_container_acl(site: ConsoleSite, admin
     assert "members of project other" in blocked
 
 
-def test_policy_editor_saves_and_shows_errors(site: ConsoleSite, admin: Person) -> None:
+def test_policy_editor_saves_and_shows_errors(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """Templates extend the draft without saving. A rejected policy stays, with the error line."""
     bucket = NewBucket(site, admin, "policies")
     drafted = admin.get(f"{bucket.place}/access?template=inbox&project=demo&below=in/")
@@ -299,7 +305,7 @@ def test_policy_editor_saves_and_shows_errors(site: ConsoleSite, admin: Person) 
     assert "Only members of admin" in admin.post(f"{bucket.place}/access/policy").main
 
 
-def test_lifecycle_rules_can_be_added_and_removed(site: ConsoleSite, admin: Person) -> None:
+def test_lifecycle_rules_can_be_added_and_removed(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """Rules created by other clients are unchanged."""
     bucket = NewBucket(site, admin, "rules")
     path = f"{bucket.place}/lifecycle"
@@ -338,14 +344,14 @@ def test_transition_rules_are_described_in_words() -> None:
         element("Transition", element("Date", "2030-01-01T00:00:00.000Z"), kind),
         element("NoncurrentVersionTransition", *old),
     )
-    assert rule_of(rule).actions == [
+    assert describe_rule(rule).actions == [
         "objects transition to GLACIER_IR after 1 day",
         "objects transition to GLACIER_IR on 2030-01-01",
         "noncurrent versions transition to GLACIER_IR after 9 days, except the newest 2",
     ]
 
 
-def test_new_objects_are_encrypted(site: ConsoleSite, admin: Person) -> None:
+def test_new_objects_are_encrypted(site: ConsoleHarness, admin: ConsoleUser) -> None:
     path = f"{NewBucket(site, admin, 'sealed').place}/protection"
     assert "New objects are encrypted" in admin.post(f"{path}/encryption", method="AES256").main
     refused = admin.post(f"{path}/encryption", method="nonsense")
@@ -357,7 +363,7 @@ def test_new_objects_are_encrypted(site: ConsoleSite, admin: Person) -> None:
 
 
 def test_bucket_forms_reject_fields_that_would_have_no_effect(
-    site: ConsoleSite, admin: Person
+    site: ConsoleHarness, admin: ConsoleUser
 ) -> None:
     path = NewBucket(site, admin, "strict").place
     for mode, period in (("", "30"), ("GOVERNANCE", "")):
@@ -368,7 +374,7 @@ def test_bucket_forms_reject_fields_that_would_have_no_effect(
     assert "Principal" not in "".join(refused.values("//textarea/text()"))
 
 
-def test_website_and_cors_settings(site: ConsoleSite, admin: Person) -> None:
+def test_website_and_cors_settings(site: ConsoleHarness, admin: ConsoleUser) -> None:
     bucket = NewBucket(site, admin, "pages").place
     path = f"{bucket}/website"
     served = admin.post(f"{path}/serve", index="index.html", error="error.html")
@@ -385,7 +391,7 @@ def test_website_and_cors_settings(site: ConsoleSite, admin: Person) -> None:
     assert "Website hosting is disabled" in admin.post(f"{path}/end").main
 
 
-def test_reader_is_offered_no_forbidden_action(site: ConsoleSite, admin: Person) -> None:
+def test_reader_is_offered_no_forbidden_action(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """A reader without a key is referred to an administrator.
 
     With a key, every page renders without forms that modify anything.
@@ -399,7 +405,7 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleSite, admin: Person)
     admin.post(f"{bucket.place}/lifecycle/add", uploads="1")
     admin.post(f"{bucket.place}/website/serve", index="index.html")
     [only] = versions_of(admin.get(f"{bucket.place}/object?name=a"))
-    reader = Person(site, "rita", add_colleague(admin, "rita", "reader"))
+    reader = ConsoleUser(site, "rita", add_colleague(admin, "rita", "reader"))
     about = "/object?name=a"
     assert "an administrator can create for you" in reader.get(bucket.place + about).main
     assert "An administrator can create one" in reader.get(f"{bucket.place}/versions").main
@@ -422,7 +428,7 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleSite, admin: Person)
         assert (view, page.status, page.values(changes)) == (view, 200, [])
 
 
-def test_bucket_forms_never_return_server_error(site: ConsoleSite, admin: Person) -> None:
+def test_bucket_forms_never_return_server_error(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The object store rejects invalid input, and the page reports the error."""
     bucket = NewBucket(site, admin, "sent-odd-things")
     admin.post(f"{bucket.place}/versions/keep")
@@ -444,7 +450,7 @@ def test_bucket_forms_never_return_server_error(site: ConsoleSite, admin: Person
     assert failed == []
 
 
-def test_object_page_renders_if_preview_fails(site: ConsoleSite, admin: Person) -> None:
+def test_object_page_renders_if_preview_fails(site: ConsoleHarness, admin: ConsoleUser) -> None:
     bucket = NewBucket(site, admin, "unread")
     bucket.swift_request("PUT", "a.txt", b"words")
     assert site.objects is not None

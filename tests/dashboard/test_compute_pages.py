@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 import pytest
 
-from dashboard.pages.compute.servers import CONTROLS, addresses_of, disks_of, state_of
-from dashboard.pages.network.networks import free_range
+from dashboard.pages.compute.servers import CONTROL_SEQUENCES, addresses_of, disks_of, state_of
+from dashboard.pages.network.networks import free_cidr
 from tests.dashboard.visitor import LoadedPage, Visitor
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 PATIENCE_S = 120.0
 PUBLIC_KEY = "ssh-ed25519 " + b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0 " + bytes(range(32))).decode()
@@ -54,10 +54,10 @@ def test_volume_and_snapshot_lifecycle(admin: Visitor) -> None:
     until(delete, "No volumes")
 
 
-def test_server_without_valid_host_shows_error(own_site: ConsoleSite) -> None:
+def test_server_without_valid_host_shows_error(own_site: ConsoleHarness) -> None:
     """The form reports missing prerequisites, and the page shows the service's error."""
     own_site.add_host()
-    admin = Person(own_site)
+    admin = ConsoleUser(own_site)
     assert "is missing" in admin.get("/console/servers/new").main
     admin.post("/console/networks", name="own", range="10.0.7.0/24", way="")
     page = admin.get("/console/networks")
@@ -98,9 +98,9 @@ def test_server_without_valid_host_shows_error(own_site: ConsoleSite) -> None:
 
 
 def test_free_range_avoids_used_cidrs() -> None:
-    assert free_range([]) == "10.0.0.0/24"
-    assert free_range(["10.0.0.0/23", "192.168.0.0/16", "fd00::/64"]) == "10.0.2.0/24"
-    assert free_range(["10.0.0.0/8"]) == ""
+    assert free_cidr([]) == "10.0.0.0/24"
+    assert free_cidr(["10.0.0.0/23", "192.168.0.0/16", "fd00::/64"]) == "10.0.2.0/24"
+    assert free_cidr(["10.0.0.0/8"]) == ""
 
 
 def test_task_state_takes_precedence_over_status() -> None:
@@ -134,7 +134,7 @@ def test_server_disks_are_listed_by_name() -> None:
 
 def test_console_log_strips_terminal_control_codes() -> None:
     words = "\x1b[1;31mbad\x1b[0m\r\n\x1b]0;title\x07/ # \x1b[6n\tend\x1b(B\x1b"
-    assert CONTROLS.sub("", words) == "bad\n/ # \tend"
+    assert CONTROL_SEQUENCES.sub("", words) == "bad\n/ # \tend"
 
 
 def test_floating_ips_are_listed_first() -> None:

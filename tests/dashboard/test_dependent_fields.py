@@ -5,8 +5,8 @@ from __future__ import annotations
 import itertools
 
 from core.errors import Refused
-from dashboard.pages.network.security_groups import KINDS, rule_from_form
-from tests.support.console_harness import ConsoleSite, Person
+from dashboard.pages.network.security_groups import RULE_PRESETS, rule_from_form
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 CIDR = "203.0.113.0/24"
 
@@ -14,7 +14,7 @@ CIDR = "203.0.113.0/24"
 def test_no_combination_of_rule_fields_opens_more_than_was_entered() -> None:
     accepted = 0
     for kind, protocol, port, source, cidr in itertools.product(
-        [*KINDS, "other"], ["tcp", "udp"], ["", "80"], ["", "group", "range"], ["", CIDR]
+        [*RULE_PRESETS, "other"], ["tcp", "udp"], ["", "80"], ["", "group", "range"], ["", CIDR]
     ):
         form = {"kind": kind, "protocol": protocol, "port": port, "source": source, "range": cidr}
         try:
@@ -29,9 +29,9 @@ def test_no_combination_of_rule_fields_opens_more_than_was_entered() -> None:
 
 
 def test_the_rule_form_uses_a_port_and_source_with_its_default_choices(
-    own_site: ConsoleSite,
+    own_site: ConsoleHarness,
 ) -> None:
-    admin = Person(own_site)
+    admin = ConsoleUser(own_site)
     page = admin.post("/console/security-groups", name="front")
     defaults = {
         name: page.values(f"//select[@name='{name}']/option[1]/@value")[0]
@@ -44,8 +44,8 @@ def test_the_rule_form_uses_a_port_and_source_with_its_default_choices(
     assert "in SSH" not in page.main
 
 
-def test_conflicting_credentials_are_rejected(own_site: ConsoleSite) -> None:
-    admin = Person(own_site)
+def test_conflicting_credentials_are_rejected(own_site: ConsoleHarness) -> None:
+    admin = ConsoleUser(own_site)
     server = admin.post("/console/servers", name="web", key="laptop", public_key="ssh-ed25519 A")
     assert (server.status, "A server has one key" in server.main) == (400, True)
     member = admin.post("/console/people", name="team", role="member", kind="group", password="x")

@@ -17,7 +17,7 @@ from dashboard.pages.storage.buckets import Row
 from dashboard.render import compress, render_anonymous
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.session import Session
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 API_CALLS_MAX = 6
 PAGE_BYTES_MAX = 25_000
@@ -33,16 +33,16 @@ FIELDS = (
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleSite]:
-    opened = ConsoleSite(tmp_path_factory.mktemp("pages"), ring=True, objects=True)
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+    opened = ConsoleHarness(tmp_path_factory.mktemp("pages"), ring=True, objects=True)
     yield opened
     opened.close()
 
 
-def test_pages_make_few_api_calls(site: ConsoleSite) -> None:
+def test_pages_make_few_api_calls(site: ConsoleHarness) -> None:
     """Every page must also render for a user without any resources."""
     site.add_host()  # Without a host, the server form is hidden.
-    member, admin = Person(site, "demo", "demo"), Person(site)
+    member, admin = ConsoleUser(site, "demo", "demo"), ConsoleUser(site)
     call_counts = {}
     for method, path in PAGES:
         if method == "GET" and "{" not in path:
@@ -54,9 +54,9 @@ def test_pages_make_few_api_calls(site: ConsoleSite) -> None:
     assert {path for path, count in call_counts.items() if count > API_CALLS_MAX} == set()
 
 
-def test_pages_are_small(site: ConsoleSite) -> None:
+def test_pages_are_small(site: ConsoleHarness) -> None:
     """A first visit loads a page with all its assets. Later visits load only the page."""
-    admin, assets = Person(site), set[str]()
+    admin, assets = ConsoleUser(site), set[str]()
     sizes = {}
     for method, path in PAGES:
         if method == "GET" and "{" not in path:
@@ -116,9 +116,9 @@ def test_long_listing_is_small_when_compressed() -> None:
     assert len(page.body) <= PAGE_BYTES_MAX
 
 
-def test_no_page_returns_server_error_for_odd_input(site: ConsoleSite) -> None:
+def test_no_page_returns_server_error_for_odd_input(site: ConsoleHarness) -> None:
     """The page or the service that it calls must reject invalid input."""
-    admin = Person(site)
+    admin = ConsoleUser(site)
     fields = dict.fromkeys(FIELDS, ODD)
     failed = []
     for method, pattern in PAGES:

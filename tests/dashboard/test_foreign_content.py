@@ -14,13 +14,13 @@ import pytest
 from core.api.client import Client
 from core.http.message import Request, Response
 from dashboard.login_links import PER_USER_MAX, LoginLinks
-from dashboard.pages.network.networks import free_range
-from dashboard.pages.storage.buckets import path_to
+from dashboard.pages.network.networks import free_cidr
+from dashboard.pages.storage.buckets import breadcrumbs
 from dashboard.render import TEMPLATES
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.session import Session
 from tests.dashboard.visitor import Visitor
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.running_cloud import RunningCloud
 from tests.support.virtual_time import World, run
 
@@ -38,13 +38,13 @@ def api_request(visitor: Visitor, method: str, path: str, body: Any = b"", **mor
         return json.loads(response.read() or b"null")
 
 
-def test_admin_is_not_defaulted_to_other_tenants_resources(own_site: ConsoleSite) -> None:
+def test_admin_is_not_defaulted_to_other_tenants_resources(own_site: ConsoleHarness) -> None:
     """The APIs list all projects' networks and images for administrators, newest first.
 
     The server form must not default to those.
     """
     own_site.add_host()
-    admin, other_tenant = Person(own_site), Person(own_site)
+    admin, other_tenant = ConsoleUser(own_site), ConsoleUser(own_site)
     project = other_tenant.get("/console/buckets").values("//option[text()='demo']/@value")
     other_tenant.post("/console/project", project=project[0])
     other_tenant.post("/console/networks", name="trap", range="10.9.0.0/24", way="")
@@ -96,15 +96,15 @@ def test_service_rejection_breaks_no_page(admin: Visitor, cloud: RunningCloud) -
 
 def test_free_range_is_found_quickly() -> None:
     """Regression test: with many ranges, the search blocked all APIs for 23 seconds."""
-    assert free_range([*(f"192.168.{at}.0/24" for at in range(100)), "10.0.0.0/8"]) == ""
+    assert free_cidr([*(f"192.168.{at}.0/24" for at in range(100)), "10.0.0.0/8"]) == ""
     assert (
-        free_range(["10.0.1.128/25", "10.0.0.0/25", "10.0.0.0/16", "10.2.0.0/16"]) == "10.1.0.0/24"
+        free_cidr(["10.0.1.128/25", "10.0.0.0/25", "10.0.0.0/16", "10.2.0.0/16"]) == "10.1.0.0/24"
     )
 
 
 def test_breadcrumb_length_is_bounded() -> None:
-    assert [label for label, _ in path_to("b", "a//c/d")] == ["b", "a", "/", "c"]
-    assert len(path_to("b", "/" * 16_000)) == 21
+    assert [label for label, _ in breadcrumbs("b", "a//c/d")] == ["b", "a", "/", "c"]
+    assert len(breadcrumbs("b", "/" * 16_000)) == 21
 
 
 def test_volume_list_does_not_repeat_all_servers() -> None:

@@ -8,7 +8,7 @@ from urllib.parse import unquote
 import pytest
 
 from dashboard.render import is_harmless, moment, shell, size
-from dashboard.request_context import encode_form_name, reason_of
+from dashboard.request_context import encode_form_name, error_message_of
 
 
 @pytest.mark.parametrize(
@@ -47,9 +47,9 @@ def test_names_round_trip_through_forms() -> None:
 
 def test_reason_is_extracted_from_each_error_format() -> None:
     """Each service wraps its error message differently."""
-    assert reason_of({"error": {"code": 403, "message": "no"}}) == "no"
-    assert reason_of({"message": "no", "code": "415 Unsupported"}) == "no"
-    assert reason_of({"status": "error", "error": "no"}) == "no"
-    assert reason_of({"error_message": {"faultstring": "no", "debuginfo": None}}) == "no"
-    assert reason_of({"code": 400, "description": {"cause": "a", "reason": "no"}}) == "no"
-    assert [reason_of(body) for body in (None, [], {}, {"error": 1}, {"a": {}})] == [""] * 5
+    assert error_message_of({"error": {"code": 403, "message": "no"}}) == "no"
+    assert error_message_of({"message": "no", "code": "415 Unsupported"}) == "no"
+    assert error_message_of({"status": "error", "error": "no"}) == "no"
+    assert error_message_of({"error_message": {"faultstring": "no", "debuginfo": None}}) == "no"
+    assert error_message_of({"code": 400, "description": {"cause": "a", "reason": "no"}}) == "no"
+    assert [error_message_of(body) for body in (None, [], {}, {"error": 1}, {"a": {}})] == [""] * 5

@@ -12,7 +12,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import pytest
 
-from dashboard.app import PAGES, page_of
+from dashboard.app import PAGES, find_route
 from tests.dashboard.browser import site_of
 from tests.dashboard.things import CloudResources, wait
 from tests.support.running_cloud import RunningCloud
@@ -183,7 +183,7 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
         path = urlsplit(page.url).path.removeprefix("/console")
         if path == "/login":
             continue
-        reached.add(page_of("GET", path)[0])
+        reached.add(find_route("GET", path)[0])
         if "onerror" in page.locator("main").text_content():
             marked.add(path.split("/")[1])
         if hostile_query not in page.url:

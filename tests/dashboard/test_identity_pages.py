@@ -18,21 +18,21 @@ from dashboard.pages.identity.project_members import grants_of, roles_of
 from dashboard.pages.identity.projects import RESOURCES, Limit, heading
 from store.record import Draft, ObjectName
 from tests.dashboard.visitor import LoadedPage
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 API_CALLS_MAX = 6
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleSite]:
-    opened = ConsoleSite(tmp_path_factory.mktemp("people"))
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+    opened = ConsoleHarness(tmp_path_factory.mktemp("people"))
     yield opened
     opened.close()
 
 
 @pytest.fixture(scope="module")
-def admin(site: ConsoleSite) -> Person:
-    return Person(site)
+def admin(site: ConsoleHarness) -> ConsoleUser:
+    return ConsoleUser(site)
 
 
 def login_details(page: LoadedPage) -> dict[str, str]:
@@ -42,18 +42,18 @@ def login_details(page: LoadedPage) -> dict[str, str]:
 
 
 def add_colleague(
-    admin: Person, name: str, role: str = "member", path: str = "/console/people"
+    admin: ConsoleUser, name: str, role: str = "member", path: str = "/console/people"
 ) -> str:
     """Add a user through the form and return the generated password."""
     return login_details(admin.post(path, name=name, role=role))["Password"]
 
 
-def test_user_is_added_with_one_form(site: ConsoleSite, admin: Person) -> None:
+def test_user_is_added_with_one_form(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """A generated password is shown once and works. An existing user keeps theirs."""
     created = admin.post("/console/people", name="ada", role="member")
     password = login_details(created)["Password"]
     assert password not in admin.get("/console/people").text
-    ada = Person(site, "ada", password)
+    ada = ConsoleUser(site, "ada", password)
     assert "Your role in admin: member" in ada.get("/console/people").main
     again = admin.post("/console/people", name="ada", role="reader")
     assert again.values("//section[@role='status']") == []
@@ -64,7 +64,7 @@ def test_user_is_added_with_one_form(site: ConsoleSite, admin: Person) -> None:
     assert login_details(set_by_admin)["Password"] == "of-my-own"
 
 
-def test_failed_grant_leaves_no_user_behind(admin: Person) -> None:
+def test_failed_grant_leaves_no_user_behind(admin: ConsoleUser) -> None:
     """An unknown role is reported, and the new account is removed again."""
     refused = admin.post("/console/people", name="nobody", role="nonsense")
     assert (refused.status, refused.values("//input[@name='name']/@value")) == (400, ["nobody"])
@@ -73,7 +73,7 @@ def test_failed_grant_leaves_no_user_behind(admin: Person) -> None:
     assert "There is no group named no-crew." in unknown.main
 
 
-def test_roles_can_be_revoked(admin: Person) -> None:
+def test_roles_can_be_revoked(admin: ConsoleUser) -> None:
     """A malformed grant path is rejected."""
     add_colleague(admin, "leaver")
     page = admin.get("/console/people")
@@ -86,22 +86,22 @@ def test_roles_can_be_revoked(admin: Person) -> None:
     )  # Users cannot lock themselves out.
 
 
-def test_user_can_be_disabled_and_enabled(site: ConsoleSite, admin: Person) -> None:
+def test_user_can_be_disabled_and_enabled(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The user's page also resets the password."""
     old = add_colleague(admin, "margaret")
     user_path = admin.get("/console/users").values("//a[text()='margaret']/@href")[0]
     assert "Disabled" in admin.post(f"{user_path}/lock").main
-    assert "Log in" in Person(site, "margaret", old).get("/console/keys").text
+    assert "Log in" in ConsoleUser(site, "margaret", old).get("/console/keys").text
     assert "Enabled" in admin.post(f"{user_path}/unlock").main
     new = login_details(admin.post(f"{user_path}/password"))["Password"]
-    assert "margaret" in Person(site, "margaret", new).get("/console/account").main
+    assert "margaret" in ConsoleUser(site, "margaret", new).get("/console/account").main
     user = user_path.rpartition("/")[2]
     assert "Delete this user" in admin.post("/console/users/delete", kind="user", user=[user]).main
     admin.post("/console/users/delete", kind="user", user=[user], sure="yes")
     assert "margaret" not in admin.get("/console/users").main
 
 
-def test_group_role_gives_members_project_access(site: ConsoleSite, admin: Person) -> None:
+def test_group_role_gives_members_project_access(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The group is created, filled, granted a role on another project, and emptied."""
     password = add_colleague(admin, "valentina")
     group_path = admin.post("/console/groups", name="crew").path
@@ -109,15 +109,15 @@ def test_group_role_gives_members_project_access(site: ConsoleSite, admin: Perso
     assert "1 user in this group" in admin.post(f"{group_path}/add", name="valentina").main
     project = admin.post("/console/projects", name="vostok").path
     assert "crew member" in admin.post(project, name="crew", role="member", kind="group").main
-    assert "vostok" in Person(site, "valentina", password).get("/console/projects").main
+    assert "vostok" in ConsoleUser(site, "valentina", password).get("/console/projects").main
     [member] = admin.get(group_path).values("//input[@name='user']/@value")
     assert "No users in this group" in admin.post(f"{group_path}/remove", user=[member]).main
 
 
-def test_user_can_change_own_password(site: ConsoleSite, admin: Person) -> None:
+def test_user_can_change_own_password(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The browser that changes it stays logged in, and all other sessions end."""
     old = add_colleague(admin, "yuri")
-    here, elsewhere = Person(site, "yuri", old), Person(site, "yuri", old)
+    here, elsewhere = ConsoleUser(site, "yuri", old), ConsoleUser(site, "yuri", old)
     fields = {"old": old, "password": "a new secret", "again": "a new secret"}
     assert "do not match" in here.post("/console/account", **{**fields, "again": "x"}).main
     assert (
@@ -128,11 +128,11 @@ def test_user_can_change_own_password(site: ConsoleSite, admin: Person) -> None:
     assert elsewhere.get("/console/account").path == "/console/login"
 
 
-def test_expired_password_is_changed_at_login(site: ConsoleSite, admin: Person) -> None:
+def test_expired_password_is_changed_at_login(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The user then continues to the requested page."""
     password = add_colleague(admin, "alexei")
     site.env.advance(91 * 86_400)
-    person = Person(site, "alexei", "wrong")
+    person = ConsoleUser(site, "alexei", "wrong")
     refused = person.log_in("alexei", password)
     assert "Your password has expired" in refused.main
     [expired] = refused.values("//input[@name='expired']/@value")
@@ -144,11 +144,11 @@ def test_expired_password_is_changed_at_login(site: ConsoleSite, admin: Person) 
     assert landing.path == "/console/account"
 
 
-def test_domain_manager_can_manage_users(site: ConsoleSite, admin: Person) -> None:
+def test_domain_manager_can_manage_users(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The domain role applies, not the project role. The admin role cannot be granted."""
     password = add_colleague(admin, "boss")
     site.run(_manage_domain(site, "boss"))
-    boss = Person(site, "boss", password)
+    boss = ConsoleUser(site, "boss", password)
     page = boss.get("/console/people")
     assert len(site.calls) <= API_CALLS_MAX
     assert "Add member" in page.main
@@ -162,20 +162,20 @@ def test_domain_manager_can_manage_users(site: ConsoleSite, admin: Person) -> No
     assert "rasputin" not in boss.get("/console/users").main
 
 
-def test_domain_manager_needs_no_project(site: ConsoleSite, admin: Person) -> None:
+def test_domain_manager_needs_no_project(site: ConsoleHarness, admin: ConsoleUser) -> None:
     password = add_colleague(admin, "steward")
     page = admin.get("/console/people")
     grants = page.values("//tr[contains(., 'steward')]//input[@name='grant']/@value")
     admin.post("/console/people/take", grant=grants, back="/console/people")
     site.run(_manage_domain(site, "steward"))
-    steward = Person(site, "steward", password)
+    steward = ConsoleUser(site, "steward", password)
     assert "You are not a member of any project" in steward.get("/console/people").main
     assert "users have an account" in steward.get("/console/users").main
     project_path = steward.post("/console/projects", name="gemini").path
     assert login_details(steward.post(project_path, name="neil", role="member"))["Name"] == "neil"
 
 
-async def _manage_domain(site: ConsoleSite, name: str) -> None:
+async def _manage_domain(site: ConsoleHarness, name: str) -> None:
     async with site.authority.database.write() as db:
         user = await users.get_by_name(db, "default", name)
         role = await roles.get_by_name(db, "", "manager")
@@ -184,9 +184,9 @@ async def _manage_domain(site: ConsoleSite, name: str) -> None:
         await grants.grant(db, ("user", user["id"]), ("domain", "default"), role["id"])
 
 
-def test_members_see_only_their_own_data(site: ConsoleSite, admin: Person) -> None:
+def test_members_see_only_their_own_data(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """They see their projects and limits, but no other users and no forbidden forms."""
-    member = Person(site, "plain", add_colleague(admin, "plain"))
+    member = ConsoleUser(site, "plain", add_colleague(admin, "plain"))
     assert "Administrators can view and add project members" in member.get("/console/people").main
     assert "You do not have permission to list users" in member.get("/console/users").main
     projects = member.get("/console/projects")
@@ -200,7 +200,7 @@ def test_members_see_only_their_own_data(site: ConsoleSite, admin: Person) -> No
     assert "vCPUs 0 of 20" in member.get("/console/limits").main
 
 
-def test_limits_can_be_changed(site: ConsoleSite, admin: Person) -> None:
+def test_limits_can_be_changed(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """Changed limits of all services are saved in display units, including object quotas."""
     limits_path = admin.post("/console/projects", name="mercury").path + "/limits"
     account = f"AUTH_{limits_path.split('/')[-2]}"
@@ -231,7 +231,9 @@ def test_limits_can_be_changed(site: ConsoleSite, admin: Person) -> None:
         assert "enter a number, or leave empty" in refused.values("//p[@role='alert']/text()")[0]
 
 
-def test_application_credential_is_shown_as_clouds_yaml(site: ConsoleSite, admin: Person) -> None:
+def test_application_credential_is_shown_as_clouds_yaml(
+    site: ConsoleHarness, admin: ConsoleUser
+) -> None:
     """It has fewer roles than its creator, its secret is shown once, and it can be deleted."""
     assert admin.post("/console/credentials", name="none", life="unlimited").status == 400
     created = admin.post("/console/credentials", name="backup", role=["reader"], life="a week")
@@ -277,7 +279,7 @@ def test_system_role_has_empty_scope() -> None:
     assert (grant.scope, grant.path) == ("", "system/users/u/roles/r")
 
 
-def test_identity_provider_can_be_managed(admin: Person) -> None:
+def test_identity_provider_can_be_managed(admin: ConsoleUser) -> None:
     """One form creates a provider, protocol and mapping, all or none. Each has an edit page."""
     fields = {"name": "corp", "issuer": "https://login.test", "claim": "email", "groups": "a, b"}
     page = admin.post("/console/providers", **fields)
@@ -308,18 +310,20 @@ def test_identity_provider_can_be_managed(admin: Person) -> None:
     assert gone.values("//a[@class='name']") == []
 
 
-def test_members_cannot_see_providers(site: ConsoleSite, admin: Person) -> None:
-    member = Person(site, "visitor", add_colleague(admin, "visitor"))
+def test_members_cannot_see_providers(site: ConsoleHarness, admin: ConsoleUser) -> None:
+    member = ConsoleUser(site, "visitor", add_colleague(admin, "visitor"))
     assert "Only administrators" in member.get("/console/providers").main
     assert member.post("/console/mappings", name="own").status == 400
 
 
-def test_stale_page_is_rejected_after_another_login(site: ConsoleSite, admin: Person) -> None:
+def test_stale_page_is_rejected_after_another_login(
+    site: ConsoleHarness, admin: ConsoleUser
+) -> None:
     """This needs no script.
 
     Uploads send the same mark, so they cannot continue as the next user.
     """
-    password, tabs = add_colleague(admin, "next"), Person(site)
+    password, tabs = add_colleague(admin, "next"), ConsoleUser(site)
     page = tabs.get("/console/keys")
     [mark] = set(page.values("//input[@name='shown_in']/@value | //body/@data-mark"))
     assert tabs.post("/console/keys", shown_in=mark).status == 200
@@ -329,14 +333,14 @@ def test_stale_page_is_rejected_after_another_login(site: ConsoleSite, admin: Pe
     assert tabs.post(f"/console/bucket/any/sign?shown_in={mark}").status == 409
 
 
-def test_commands_for_administrators_use_user_ids(site: ConsoleSite, admin: Person) -> None:
+def test_commands_for_administrators_use_user_ids(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """Names are user-controlled, and another domain may have the same name."""
     name = "x; touch owned"
     password = add_colleague(admin, name, "reader")
-    snippets = Person(site, name, password).get("/console/keys").values("//code/text()")
+    snippets = ConsoleUser(site, name, password).get("/console/keys").values("//code/text()")
     grants = f"//tr[contains(., '{name}')]//input[@name='grant']/@value"
     admin.post("/console/people/take", grant=admin.get("/console/people").values(grants))
-    snippets += Person(site, name, password).get("/console/keys").values("//code/text()")
+    snippets += ConsoleUser(site, name, password).get("/console/keys").values("//code/text()")
     commands = [snippet for snippet in snippets if "--user" in snippet]
     assert [bool(re.search("--user [0-9a-f]{32} ", command)) for command in commands] == [
         True,

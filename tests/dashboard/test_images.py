@@ -7,32 +7,32 @@ from collections.abc import Iterator
 import pytest
 
 from dashboard.pages.compute.images import infer_name_and_format, state_of
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.web_server import WebServer
 
 API_CALLS_MAX = 6
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleSite]:
-    opened = ConsoleSite(tmp_path_factory.mktemp("images"))
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+    opened = ConsoleHarness(tmp_path_factory.mktemp("images"))
     yield opened
     opened.close()
 
 
 @pytest.fixture(scope="module")
-def admin(site: ConsoleSite) -> Person:
-    return Person(site)
+def admin(site: ConsoleHarness) -> ConsoleUser:
+    return ConsoleUser(site)
 
 
-def uploaded(person: Person, name: str, data: bytes = bytes(512)) -> str:
+def uploaded(person: ConsoleUser, name: str, data: bytes = bytes(512)) -> str:
     """Create an image with this data, and return the path of its page."""
     image_path = person.post("/console/images", name=name, format="raw").path
     assert person.put(f"{image_path}/file", data).status == 204
     return image_path
 
 
-def test_image_import_from_url(site: ConsoleSite, admin: Person) -> None:
+def test_image_import_from_url(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The image is named after its file, and its page offers to start a server."""
     web = WebServer()
     web.files["/debian%2012.raw"] = bytes(4096)
@@ -47,7 +47,7 @@ def test_image_import_from_url(site: ConsoleSite, admin: Person) -> None:
     assert len(site.calls) <= API_CALLS_MAX
 
 
-def test_failed_url_import_shows_error(admin: Person) -> None:
+def test_failed_url_import_shows_error(admin: ConsoleUser) -> None:
     """Immediate errors appear next to the form, and later ones on the image's page."""
     refused = admin.post("/console/images", url="http://example.org/disk", name="unknown")
     assert "Select a format" in refused.values("//p[@role='alert']/text()")[0]
@@ -58,7 +58,7 @@ def test_failed_url_import_shows_error(admin: Person) -> None:
     assert "cannot be found" in admin.until(image_path, "The image import failed").main
 
 
-def test_image_upload_from_file(site: ConsoleSite, admin: Person) -> None:
+def test_image_upload_from_file(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """The upload is streamed, and a format mismatch shows the service's error message."""
     image_path = uploaded(admin, "own")
     assert "Ready" in admin.get(image_path).main
@@ -69,13 +69,13 @@ def test_image_upload_from_file(site: ConsoleSite, admin: Person) -> None:
     assert "qcow2" in refused.text
 
 
-def test_image_sharing(site: ConsoleSite, admin: Person) -> None:
+def test_image_sharing(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """An image is offered to a project by name, accepted there, and then unshared."""
     image_path = uploaded(admin, "shared")
     unknown = admin.post(f"{image_path}/share", project="nowhere")
     assert "Project nowhere was not found" in unknown.values("//p[@role='alert']/text()")[0]
     assert "demo pending" in admin.post(f"{image_path}/share", project="demo").main
-    demo = Person(site, "demo", "demo")
+    demo = ConsoleUser(site, "demo", "demo")
     assert "Shared with demo" in demo.get("/console/images").main
     assert "Shared with demo" in demo.get(image_path).main
     demo.post(f"{image_path}/accept")
@@ -88,7 +88,7 @@ def test_image_sharing(site: ConsoleSite, admin: Person) -> None:
     assert "all projects" in demo.get("/console/images").main
 
 
-def test_resources_created_from_image_are_listed(site: ConsoleSite, admin: Person) -> None:
+def test_resources_created_from_image_are_listed(site: ConsoleHarness, admin: ConsoleUser) -> None:
     """They appear on the image's page and in the delete confirmation."""
     image_path = uploaded(admin, "base")
     image = image_path.rpartition("/")[2]

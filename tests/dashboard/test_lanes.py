@@ -35,7 +35,7 @@ def test_api_responses_become_topology_nodes() -> None:
         ports,
         [{"id": "s", "name": "web"}, {"id": "t", "name": "alone"}],
     )
-    assert [(node.kind, node.name, dict(node.places)) for node in nodes] == [
+    assert [(node.kind, node.name, dict(node.addresses_by_network)) for node in nodes] == [
         ("network", "own", {"own": []}),
         ("outside", "world", {"world": []}),
         ("router", "way", {"own": ["10.0.0.1"], "world": ["192.0.2.1"]}),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dashboard.charts.stack_graph import NODES_MAX, WIDE, layout
+from dashboard.charts.stack_graph import NODE_WIDTH, NODES_MAX, layout
 
 
 def listed(needs: dict[str, str], status: str = "CREATE_COMPLETE") -> list[dict[str, Any]]:
@@ -26,7 +26,7 @@ def test_resource_is_drawn_right_of_its_dependencies() -> None:
     """Each is as close to its dependents as possible, and transitive edges are omitted."""
     drawn = layout(listed({"a": "", "b": "a", "c": "ab", "d": "", "e": "cd"}))
     assert drawn is not None
-    columns = {position.name: position.x // WIDE for position in drawn.positions}
+    columns = {position.name: position.x // NODE_WIDTH for position in drawn.positions}
     assert columns == {"a": 0, "b": 1, "c": 2, "d": 2, "e": 3}
     assert len(drawn.lines) == 4
     assert len({(position.x, position.y) for position in drawn.positions}) == 5

@@ -11,7 +11,7 @@ from dashboard.app import PAGES
 from dashboard.services import REQUIRED_SERVICES, missing_for_page
 from tests.dashboard.test_compute_pages import until
 from tests.dashboard.visitor import Visitor
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 MENU = "//nav[@id='places']//li/a/text()"
 OF_IDENTITY = (
@@ -20,12 +20,12 @@ OF_IDENTITY = (
 )
 
 
-def ids_of(site: ConsoleSite, admin: Person, *kinds: str) -> list[str]:
+def ids_of(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> list[str]:
     services = site.call_api(admin, "GET", "/identity/v3/services").body["services"]
     return [service["id"] for service in services if service["type"] in kinds]
 
 
-def disable(site: ConsoleSite, admin: Person, *kinds: str) -> None:
+def disable(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> None:
     for service_id in ids_of(site, admin, *kinds):
         body = {"service": {"enabled": False}}
         assert (
@@ -41,12 +41,12 @@ def test_each_page_declares_its_required_services() -> None:
     ]
 
 
-def test_the_menu_follows_the_catalog(own_site: ConsoleSite) -> None:
+def test_the_menu_follows_the_catalog(own_site: ConsoleHarness) -> None:
     """Covers a disabled service, a deleted one and one without endpoints.
 
     A service with two types stays in the menu while either type remains.
     """
-    site, admin = own_site, Person(own_site)
+    site, admin = own_site, ConsoleUser(own_site)
     before = admin.get("/console/people").values(MENU)
     calls = list(site.calls)
     disable(site, admin, "orchestration", "block-storage")
@@ -65,9 +65,9 @@ def test_the_menu_follows_the_catalog(own_site: ConsoleSite) -> None:
         assert all("/identity/" in call for call in site.calls)
 
 
-def test_absent_service_is_not_reported_as_down(own_site: ConsoleSite) -> None:
+def test_absent_service_is_not_reported_as_down(own_site: ConsoleHarness) -> None:
     """The operator API is not served here. With only identity, no link leads to a missing page."""
-    site, admin = own_site, Person(own_site)
+    site, admin = own_site, ConsoleUser(own_site)
     assert "Some data is unavailable" in admin.get("/console/overview").main
     disable(site, admin, *REQUIRED_SERVICES, "volumev3")
     page = admin.get("/console/overview")
@@ -79,8 +79,8 @@ def test_absent_service_is_not_reported_as_down(own_site: ConsoleSite) -> None:
         assert all("/identity/" in call for call in site.calls)
 
 
-def test_server_form_is_hidden_without_compute_hosts(own_site: ConsoleSite) -> None:
-    member, admin = Person(own_site, "demo", "demo"), Person(own_site)
+def test_server_form_is_hidden_without_compute_hosts(own_site: ConsoleHarness) -> None:
+    member, admin = ConsoleUser(own_site, "demo", "demo"), ConsoleUser(own_site)
     places = "/console/servers", "/console/servers/new"
     for path in places:
         page = member.get(path)
@@ -93,9 +93,9 @@ def test_server_form_is_hidden_without_compute_hosts(own_site: ConsoleSite) -> N
         assert len(own_site.calls) <= 6
 
 
-def test_error_page_shows_request_ids(own_site: ConsoleSite) -> None:
+def test_error_page_shows_request_ids(own_site: ConsoleHarness) -> None:
     """It shows the page's request ID and that of the failed service call, for any API."""
-    member = Person(own_site, "demo", "demo")
+    member = ConsoleUser(own_site, "demo", "demo")
     for path, count in (
         ("none", 0),
         ("server/no", 1),

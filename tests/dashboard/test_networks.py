@@ -16,7 +16,7 @@ import sqlalchemy as sa
 
 from core.errors import Refused
 from dashboard.pages.network.security_groups import describe_remote, describe_rule, rule_from_form
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 API_CALLS_MAX = 6
 PROJECT = "a" * 32
@@ -25,8 +25,8 @@ PROJECT = "a" * 32
 class Cloud:
     """A project with a server on a private network that has an external gateway."""
 
-    def __init__(self, site: ConsoleSite) -> None:
-        self.site, self.admin = site, Person(site)
+    def __init__(self, site: ConsoleHarness) -> None:
+        self.site, self.admin = site, ConsoleUser(site)
         world = self.make("network", name="world", **{"router:external": True})
         self.make("subnet", network_id=world, ip_version=4, cidr="192.0.2.0/24", enable_dhcp=False)
         way = f"new:{world}"
@@ -57,7 +57,7 @@ class Cloud:
 
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cloud]:
-    site = ConsoleSite(tmp_path_factory.mktemp("networks"))
+    site = ConsoleHarness(tmp_path_factory.mktemp("networks"))
     yield Cloud(site)
     site.close()
 
@@ -193,8 +193,8 @@ def test_invalid_port_is_rejected(port: str) -> None:
 @pytest.mark.parametrize("kind", ["network", "security-group"])
 def test_long_lists_are_paginated_by_100(tmp_path: Path, kind: str) -> None:
     """Rows are sorted by name, and each appears once."""
-    with contextlib.closing(ConsoleSite(tmp_path)) as site:
-        admin, name = Person(site), kind.replace("-", "_")
+    with contextlib.closing(ConsoleHarness(tmp_path)) as site:
+        admin, name = ConsoleUser(site), kind.replace("-", "_")
         limits = {name: -1, "security_group_rule": -1}
         site.call_api(admin, "PUT", f"/network/v2.0/quotas/{PROJECT}", {"quota": limits})
         names = [f"z{number:03}" for number in range(105)]

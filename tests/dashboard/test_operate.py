@@ -9,7 +9,7 @@ import pytest
 
 from core.installation import Installation
 from dashboard.charts import ring_chart
-from dashboard.overview import Limit, limit_warnings, summary, todos_of
+from dashboard.overview import Limit, health_items, limit_warnings, summary
 from dashboard.pages.admin.common import headline
 from dashboard.pages.admin.requests import waterfall
 from tests.dashboard.visitor import Visitor
@@ -152,23 +152,23 @@ def test_unavailable_disk_or_node_is_reported_once() -> None:
     ring |= {"change": None, "staged": [], "devices": devices}
     assert headline(ring) == "All 1,024 partitions have their 3 replicas"
     ring["missing"] = 7
-    repairing = todos_of({"ring": ring, "health": {"findings": []}})
+    repairing = health_items({"ring": ring, "health": {"findings": []}})
     assert [todo.title for todo in repairing] == ["7 of 1,024 partitions are missing a replica"]
     devices[3] |= {"state": "silent", "missing": 7}
     assert headline(ring) == "7 of 1,024 partitions are missing a replica: oak-1 is offline"
     findings = [{"name": "node oak", "good": False, "text": "does not answer", "note": False}]
     cloud = {"ring": ring, "health": {"findings": findings}}
-    assert [item.title for item in todos_of(cloud)] == ["Disk oak-1: offline", "node oak"]
+    assert [item.title for item in health_items(cloud)] == ["Disk oak-1: offline", "node oak"]
     devices[2] |= {"state": "silent", "missing": 5}
-    assert [item.title for item in todos_of(cloud)] == ["Node oak is offline"]
+    assert [item.title for item in health_items(cloud)] == ["Node oak is offline"]
 
 
 def test_space_chart_extends_to_projected_full_time() -> None:
     """The chart has a line for the history and a projection from the present."""
     day = 86_400
     history = [(index * day * 10**6, 20 + index * 10, 80 - index * 10) for index in range(5)]
-    chart = ring_chart.space(history, 4 * day)
+    chart = ring_chart.capacity_chart(history, 4 * day)
     assert chart is not None
     assert chart.line.startswith("0.0 80.0L")
     assert chart.projection == "M375.0 40.0L600.0 16.0"
-    assert ring_chart.space(history[:2], None) is None
+    assert ring_chart.capacity_chart(history[:2], None) is None

@@ -13,8 +13,8 @@ from urllib.parse import urlencode, urlsplit
 
 import pytest
 
-from dashboard.app import source_of
-from dashboard.login import cookie_at
+from dashboard.app import csp_source
+from dashboard.login import cookie_name_for
 from tests.dashboard import browser
 from tests.dashboard.test_browser import create_bucket
 from tests.dashboard.visitor import Visitor
@@ -38,9 +38,9 @@ def log_in(page: Any, cloud: RunningCloud, site: str) -> None:
 def test_each_origin_has_a_separate_cookie(admin: Visitor) -> None:
     """Tunnelled clouds must not log each other out, and login must work after dropping HTTPS."""
     sites = "http://host", "https://host", "http://host:5000", "https://host:5000", "http://host:51"
-    assert len({cookie_at(site) for site in sites}) == len(sites)
-    assert cookie_at("http://[::1]") == cookie_at("http://host")
-    both = f"{cookie_at('http://127.0.0.1:1')}=theirs; {admin.cookie_name}={admin.cookie()}"
+    assert len({cookie_name_for(site) for site in sites}) == len(sites)
+    assert cookie_name_for("http://[::1]") == cookie_name_for("http://host")
+    both = f"{cookie_name_for('http://127.0.0.1:1')}=theirs; {admin.cookie_name}={admin.cookie()}"
     assert admin.get("/console/keys", Cookie=both).path == "/console/keys"
 
 
@@ -82,10 +82,10 @@ def test_password_forms_include_username_for_managers(admin: Visitor) -> None:
 
 
 def test_csp_source_matches_object_store_closely() -> None:
-    assert source_of("https://cloud.example.org") == "https://cloud.example.org"
-    assert source_of("http://192.0.2.1:8080") == "http://192.0.2.1:8080"
-    assert source_of("http://my_cloud:8080") == "http://*:8080"
-    assert source_of("https://[2001:db8::1]") == "https://*"
+    assert csp_source("https://cloud.example.org") == "https://cloud.example.org"
+    assert csp_source("http://192.0.2.1:8080") == "http://192.0.2.1:8080"
+    assert csp_source("http://my_cloud:8080") == "http://*:8080"
+    assert csp_source("https://[2001:db8::1]") == "https://*"
 
 
 @pytest.mark.long

@@ -7,7 +7,7 @@ import json
 import sqlalchemy as sa
 
 from blockd.db import volumes
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 FAILING_TEMPLATE = {
     "heat_template_version": "2018-08-31",
@@ -15,8 +15,8 @@ FAILING_TEMPLATE = {
 }
 
 
-def test_failures_appear_in_the_list_and_the_headline(own_site: ConsoleSite) -> None:
-    member = Person(own_site, "demo", "demo")
+def test_failures_appear_in_the_list_and_the_headline(own_site: ConsoleHarness) -> None:
+    member = ConsoleUser(own_site, "demo", "demo")
     assert member.get("/console/overview").values("//h1/text()")[0].startswith("All is well")
 
     member.post("/console/stacks", name="app", template=json.dumps(FAILING_TEMPLATE))
@@ -49,11 +49,11 @@ def test_failures_appear_in_the_list_and_the_headline(own_site: ConsoleSite) -> 
     )
 
 
-def create_unschedulable_server(site: ConsoleSite, member: Person) -> None:
+def create_unschedulable_server(site: ConsoleHarness, member: ConsoleUser) -> None:
     """Create a server in a cloud without hosts."""
     flavor = {"name": "small", "ram": 64, "vcpus": 1, "disk": 1}
     flavor_id = site.call_api(
-        Person(site), "POST", "/compute/v2.1/flavors", {"flavor": flavor}
+        ConsoleUser(site), "POST", "/compute/v2.1/flavors", {"flavor": flavor}
     ).body["flavor"]["id"]
     image = {"name": "disk", "disk_format": "raw", "container_format": "bare"}
     image_id = site.call_api(member, "POST", "/image/v2/images", image).body["id"]

@@ -11,7 +11,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from core.auth.s3_signature import FOR_ORIGIN
-from dashboard.pages.storage.buckets import BEGINNING_BYTES, DELETE_BATCH_SIZE
+from dashboard.pages.storage.buckets import DELETE_BATCH_SIZE, TEXT_PREVIEW_BYTES
 from dashboard.request_context import encode_form_name
 from tests.dashboard.things import fill
 from tests.dashboard.visitor import LoadedPage, Visitor
@@ -77,7 +77,7 @@ def test_object_preview_never_executes_content(admin: Visitor) -> None:
         assert page.values("//pre[@class='beginning']/text()") == [markup]
         assert page.values("//main//script | //img") == []
     long = page_of("text/plain", "x" * 100_000)
-    assert long.values("//pre[@class='beginning']/text()") == ["x" * BEGINNING_BYTES]
+    assert long.values("//pre[@class='beginning']/text()") == ["x" * TEXT_PREVIEW_BYTES]
     assert "The preview is truncated" in long.main
     [film] = page_of("video/mp4", "film").values("//video/@src")
     with urlopen(film, timeout=60) as response:

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from dashboard.pages.storage.bucket_access import line_of
+from dashboard.pages.storage.bucket_access import error_line_suffix
 from dashboard.pages.storage.permissions import (
-    Rules,
-    lines_of,
-    mark_of,
+    AccessSettings,
+    list_permissions,
     public_read,
+    statement_hash,
     statements,
     summary,
     with_statement,
@@ -31,7 +31,9 @@ NARROW = {"Condition": {"StringEquals": {"aws:UserAgent": "me"}}}
 
 def sentences(*policy_statements: dict[str, Any], **rules: Any) -> list[str]:
     """Return the summary sentences for a policy."""
-    lines = lines_of(Rules(policy_of(*policy_statements), **rules), "pictures", {PROJECT: "demo"})
+    lines = list_permissions(
+        AccessSettings(policy_of(*policy_statements), **rules), "pictures", {PROJECT: "demo"}
+    )
     return [f"{line.principal} {line.sentence}" for line in lines]
 
 
@@ -86,7 +88,7 @@ def test_acls_are_described_in_words() -> None:
         "the project cccccccc… may write new objects (bucket ACL)",
         "members of project x may read, list (container ACL)",
     ]
-    blocked = lines_of(Rules(read=".r:*,*:*,x:*", block=SWITCHES), "pictures", {})
+    blocked = list_permissions(AccessSettings(read=".r:*,*:*,x:*", block=SWITCHES), "pictures", {})
     assert [line.principal for line in blocked if not line.is_blocked] == ["members of project x"]
 
 
@@ -108,8 +110,8 @@ def test_public_summary_matches_actual_access(given: list[dict[str, Any]], block
     if blocked:
         attributes[ATTRIBUTE] = ALL.encoded()
     question = AccessRequest(ANONYMOUS, "s3:GetObject", "AUTH_" + "a" * 32, "pictures", "a/b")
-    rules = Rules(policy_of(*given), block=SWITCHES if blocked else frozenset())
-    lines = lines_of(rules, "pictures", {})
+    rules = AccessSettings(policy_of(*given), block=SWITCHES if blocked else frozenset())
+    lines = list_permissions(rules, "pictures", {})
     is_open = decide(question, attributes, {}).allowed
     assert any(line.is_public for line in lines) == is_open
     assert summary(lines, "own").startswith("Everyone") == is_open
@@ -121,12 +123,12 @@ def test_statements_can_be_added_and_removed() -> None:
     assert odd["Resource"] == f"{PLACE}/what${{?}}${{*}}*"
     both = with_statement(with_statement(with_statement("", PUBLIC), odd), odd)
     assert statements(both) == [PUBLIC, odd]
-    left = without_statement(both, mark_of(PUBLIC))
+    left = without_statement(both, statement_hash(PUBLIC))
     assert statements(left) == [odd]
-    assert without_statement(left, mark_of(odd)) == ""
+    assert without_statement(left, statement_hash(odd)) == ""
 
 
 def test_error_location_in_policy_text() -> None:
-    assert line_of('{\n"a":\n"b"}', "Invalid thing: b") == " (line 3)"
-    assert line_of('{\n"a" 1}', "No JSON") == " (line 2: Expecting ':' delimiter)"
-    assert line_of("{}", "Missing") == ""
+    assert error_line_suffix('{\n"a":\n"b"}', "Invalid thing: b") == " (line 3)"
+    assert error_line_suffix('{\n"a" 1}', "No JSON") == " (line 2: Expecting ':' delimiter)"
+    assert error_line_suffix("{}", "Missing") == ""

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 TEMPLATE = """heat_template_version: 2018-08-31
 parameters: {word: {type: string, default: one}}
@@ -21,15 +21,15 @@ outputs:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ConsoleSite]:
-    opened = ConsoleSite(tmp_path)
+def site(tmp_path: Path) -> Iterator[ConsoleHarness]:
+    opened = ConsoleHarness(tmp_path)
     yield opened
     opened.close()
 
 
-def test_stack_lifecycle_through_console(site: ConsoleSite) -> None:
+def test_stack_lifecycle_through_console(site: ConsoleHarness) -> None:
     """Errors appear on the form, and a change is previewed before it is applied."""
-    person = Person(site, "demo", "demo")
+    person = ConsoleUser(site, "demo", "demo")
     assert "heat_template_version" in person.get("/console/stacks/new").text
     wrong = person.post("/console/stacks", name="app", template=f"{TEMPLATE} - [")
     assert wrong.status == 400
@@ -56,9 +56,9 @@ def test_stack_lifecycle_through_console(site: ConsoleSite) -> None:
     person.until("/console/stacks", "No stacks in demo yet")
 
 
-def test_parameter_input_is_never_dropped(site: ConsoleSite) -> None:
+def test_parameter_input_is_never_dropped(site: ConsoleHarness) -> None:
     """A value may contain either separator. Malformed lines and output errors are reported."""
-    person = Person(site, "demo", "demo")
+    person = ConsoleUser(site, "demo", "demo")
     template = f"{TEMPLATE}  other: {{value: {{get_param: wrod}}}}\n"
     wrong = person.post("/console/stacks", name="app", template=template, parameters="\nword two")
     assert "Line 2 of the parameters" in wrong.main
@@ -67,10 +67,10 @@ def test_parameter_input_is_never_dropped(site: ConsoleSite) -> None:
 
 
 def test_nested_stacks_are_linked_and_read_only(
-    site: ConsoleSite,
+    site: ConsoleHarness,
 ) -> None:
     """A group links to its nested stack and back. Nested and deleted stacks have no update form."""
-    person = Person(site, "demo", "demo")
+    person = ConsoleUser(site, "demo", "demo")
     group = "{type: OS::Heat::ResourceGroup, properties: {resource_def: {type: OS::Heat::None}}}"
     template = TEMPLATE.replace("resources:", f"resources:\n  group: {group}")
     stack_path = urlsplit(person.post("/console/stacks", name="app", template=template).url).path

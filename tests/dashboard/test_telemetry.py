@@ -17,14 +17,14 @@ from core.auth.policy import Policy
 from core.auth.service_token import SERVICE
 from core.telemetry.traffic import Report
 from dashboard.charts.time_series import chart_of, path_of, rounded_up
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 COMPUTE, VOLUME, METRIC = "/compute/v2.1", "/volume/v3/{}", "/metric/v1"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ConsoleSite]:
-    opened = ConsoleSite(tmp_path)
+def site(tmp_path: Path) -> Iterator[ConsoleHarness]:
+    opened = ConsoleHarness(tmp_path)
     yield opened
     opened.close()
 
@@ -51,7 +51,7 @@ def test_chart_without_data_is_omitted() -> None:
     assert chart_of("Disks", [("read", [])], (0, 60, 60), str) is None
 
 
-def server_of(site: ConsoleSite, person: Person) -> str:
+def server_of(site: ConsoleHarness, person: ConsoleUser) -> str:
     """Create a server and return its ID. It finds no host, but still has a page."""
     project = site.call_api(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
     prefix = VOLUME.format(project)
@@ -61,7 +61,7 @@ def server_of(site: ConsoleSite, person: Person) -> str:
     person.until("/console/volumes", "available")
     boot = {"uuid": disk["id"], "source_type": "volume", "destination_type": "volume"}
     size = {"name": "small", "vcpus": 1, "ram": 64, "disk": 0}
-    flavor = site.call_api(Person(site), "POST", f"{COMPUTE}/flavors", {"flavor": size}).body[
+    flavor = site.call_api(ConsoleUser(site), "POST", f"{COMPUTE}/flavors", {"flavor": size}).body[
         "flavor"
     ]["id"]
     attributes: dict[str, Any] = {"name": "web", "flavorRef": flavor, "networks": []}
@@ -77,10 +77,10 @@ def server_of(site: ConsoleSite, person: Person) -> str:
     return str(reply.body["server"]["id"])
 
 
-def measure(site: ConsoleSite, server: str, meter: str, *values: float) -> None:
+def measure(site: ConsoleHarness, server: str, meter: str, *values: float) -> None:
     """Store `values` as if the host had reported them once a minute until now."""
-    admin = Person(site)
-    project = site.call_api(Person(site, "demo", "demo"), "GET", "/identity/v3/auth/projects")
+    admin = ConsoleUser(site)
+    project = site.call_api(ConsoleUser(site, "demo", "demo"), "GET", "/identity/v3/auth/projects")
     resource = {
         "id": server,
         "project_id": project.body["projects"][0]["id"],
@@ -103,8 +103,8 @@ def measure(site: ConsoleSite, server: str, meter: str, *values: float) -> None:
     )
 
 
-def test_server_metrics_page(site: ConsoleSite) -> None:
-    person = Person(site, "demo", "demo")
+def test_server_metrics_page(site: ConsoleHarness) -> None:
+    person = ConsoleUser(site, "demo", "demo")
     server = server_of(site, person)
     metrics_path = f"/console/server/{server}/measurements"
     assert "No data for this period" in person.get(metrics_path).main
@@ -114,11 +114,11 @@ def test_server_metrics_page(site: ConsoleSite) -> None:
     assert "max 90 %" in page.main
     assert len(site.calls) <= 4
     assert person.get(f"{metrics_path}?span=month").status == 200
-    assert Person(site).get("/console/server/none/measurements").status == 404
+    assert ConsoleUser(site).get("/console/server/none/measurements").status == 404
 
 
-def test_volume_page_links_to_its_metrics(site: ConsoleSite) -> None:
-    person = Person(site, "demo", "demo")
+def test_volume_page_links_to_its_metrics(site: ConsoleHarness) -> None:
+    person = ConsoleUser(site, "demo", "demo")
     project = site.call_api(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
     created = site.call_api(
         person, "POST", f"{VOLUME.format(project)}/volumes", {"volume": {"size": 1}}
@@ -126,13 +126,13 @@ def test_volume_page_links_to_its_metrics(site: ConsoleSite) -> None:
     volume_path = f"/console/volume/{created.body['volume']['id']}"
     assert f"{volume_path}/measurements" in person.get(volume_path).values("//a/@href")
     assert person.get(f"{volume_path}/measurements?span=week").status == 200
-    assert Person(site).get("/console/volume/none/measurements").status == 404
+    assert ConsoleUser(site).get("/console/volume/none/measurements").status == 404
 
 
 def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
     """Rejected requests are not counted."""
-    with contextlib.closing(ConsoleSite(tmp_path, objects=True)) as site:
-        person, objects, apps = Person(site, "demo", "demo"), site.objects, InProcessClient()
+    with contextlib.closing(ConsoleHarness(tmp_path, objects=True)) as site:
+        person, objects, apps = ConsoleUser(site, "demo", "demo"), site.objects, InProcessClient()
         assert objects is not None
         apps.add(*site.plane.apps)
         project = site.call_api(person, "GET", "/identity/v3/auth/projects").body["projects"][0][
@@ -141,7 +141,7 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
         metrics_path, path = "/console/bucket/pages/measurements", f"/v1/AUTH_{project}/pages/a"
         person.post("/console/buckets", name="pages")
         assert "No data for this period" in person.get(metrics_path).main
-        before = objects.traffic.of((f"AUTH_{project}", "pages")).requests
+        before = objects.traffic.counters_of((f"AUTH_{project}", "pages")).requests
         assert before > 0  # The console uses the S3 API.
         auth_headers = {"x-auth-token": person.token}
         site.run(objects.call("PUT", path, bytes(60_000), headers=auth_headers))
@@ -152,11 +152,11 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
             ("GET", {}),
         ):
             site.run(objects.call(method, path, headers=headers))
-        assert objects.traffic.of((f"AUTH_{project}", "pages")).requests == before + 4
+        assert objects.traffic.counters_of((f"AUTH_{project}", "pages")).requests == before + 4
 
         async def send(report: Report) -> Reply:
             context = RequestContext(Policy((), tmp_path / "none"), SERVICE)
-            status, _ = await apps.ask(context, "POST", "/metric/host/node1/traffic", report)
+            status, _ = await apps.request(context, "POST", "/metric/host/node1/traffic", report)
             return Reply(status, {}, b"")
 
         site.run(objects.traffic.tell(send))
@@ -168,9 +168,9 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
         assert person.get("/console/bucket/none/measurements").status == 404
 
 
-def test_alarm_lifecycle_through_console(site: ConsoleSite) -> None:
+def test_alarm_lifecycle_through_console(site: ConsoleHarness) -> None:
     """Errors appear next to the form."""
-    person = Person(site, "demo", "demo")
+    person = ConsoleUser(site, "demo", "demo")
     assert "No alarms" in person.get("/console/alarms").main
     server = server_of(site, person)
     fields = {"name": "<b>busy</b>", "server": server, "meter": "cpu_util", "side": "gt"}
@@ -190,8 +190,8 @@ def test_alarm_lifecycle_through_console(site: ConsoleSite) -> None:
     assert "No alarms" in person.get("/console/alarms").main
 
 
-def test_usage_page_sums_a_month(site: ConsoleSite) -> None:
-    person = Person(site, "demo", "demo")
+def test_usage_page_sums_a_month(site: ConsoleHarness) -> None:
+    person = ConsoleUser(site, "demo", "demo")
     assert "No usage in this month" in person.get("/console/usage").main
     server_of(site, person)
     assert "volume" in person.get("/console/usage").main
@@ -200,9 +200,9 @@ def test_usage_page_sums_a_month(site: ConsoleSite) -> None:
     assert "January 2020" in person.get("/console/usage?month=2020-01").main
 
 
-def test_api_requests_are_counted_per_calling_project(site: ConsoleSite) -> None:
+def test_api_requests_are_counted_per_calling_project(site: ConsoleHarness) -> None:
     """Each request counts once, regardless of status. Other projects' counts are hidden."""
-    admin, person = Person(site), Person(site, "demo", "demo")
+    admin, person = ConsoleUser(site), ConsoleUser(site, "demo", "demo")
 
     def counted() -> list[float]:
         site.env.advance(60)

@@ -9,23 +9,23 @@ import pytest
 
 from blockd.db import snapshots, volumes
 from core.http.message import Request
-from dashboard.pages.compute.servers import DETACH_S, detaching
+from dashboard.pages.compute.servers import DETACH_S, detach_query
 from dashboard.pages.storage.volumes import recovery_window
 from dashboard.request_context import PageRequest
-from tests.support.console_harness import ConsoleSite, Person
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE
 
 API_CALLS_MAX = 6
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleSite]:
-    opened = ConsoleSite(tmp_path_factory.mktemp("past"))
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+    opened = ConsoleHarness(tmp_path_factory.mktemp("past"))
     yield opened
     opened.close()
 
 
-def create_volume(site: ConsoleSite, admin: Person, **attributes: Any) -> str:
+def create_volume(site: ConsoleHarness, admin: ConsoleUser, **attributes: Any) -> str:
     """Create a volume, wait until it is available, and return its ID."""
     path = f"/volume/v3/{'a' * 32}/volumes"
     reply = site.call_api(admin, "POST", path, {"volume": {"size": 1, **attributes}})
@@ -34,20 +34,20 @@ def create_volume(site: ConsoleSite, admin: Person, **attributes: Any) -> str:
     return str(reply.body["volume"]["id"])
 
 
-async def write(site: ConsoleSite, volume: str, letter: bytes) -> None:
+async def write(site: ConsoleHarness, volume: str, letter: bytes) -> None:
     disk = await site.volumes.for_service(BLOCK_STORAGE).attach(volume, "test")
     await disk.write(0, letter * BLOCK_BYTES, durable=True)
     await disk.close()
 
 
-async def first_letter(site: ConsoleSite, volume: str) -> bytes:
+async def first_letter(site: ConsoleHarness, volume: str) -> bytes:
     disk = await site.volumes.for_service(BLOCK_STORAGE).view(volume)
     return bytes(await disk.read(0, 1))
 
 
-def test_volume_can_be_restored_from_past_time(site: ConsoleSite) -> None:
+def test_volume_can_be_restored_from_past_time(site: ConsoleHarness) -> None:
     """The time is chosen on a timeline, no data is copied, and the new page shows that time."""
-    admin = Person(site)
+    admin = ConsoleUser(site)
     kind = {"name": "day-back", "extra_specs": {"ringstack:retention_s": "86400"}}
     site.call_api(admin, "POST", f"/volume/v3/{'a' * 32}/types", {"volume_type": kind})
     volume = create_volume(site, admin, name="ledger", volume_type="day-back")
@@ -70,9 +70,9 @@ def test_volume_can_be_restored_from_past_time(site: ConsoleSite) -> None:
         assert refused.values("//p[@role='alert']")
 
 
-def test_volume_extend_snapshot_and_revert(site: ConsoleSite) -> None:
+def test_volume_extend_snapshot_and_revert(site: ConsoleHarness) -> None:
     """The page also explains that the volume's type retains no history."""
-    admin = Person(site)
+    admin = ConsoleUser(site)
     volume = create_volume(site, admin, name="plain")
     volume_path = f"/console/volume/{volume}"
     assert "supports only snapshots" in admin.get(volume_path).main
@@ -101,9 +101,9 @@ def test_history_window_of_volume() -> None:
     assert recovery_window({**volume, "volume_type": "none"}, types, noon_us + 7200_000_000) is None
 
 
-def test_page_refreshes_during_pending_operations(site: ConsoleSite) -> None:
+def test_page_refreshes_during_pending_operations(site: ConsoleHarness) -> None:
     """It refreshes during a snapshot, and briefly after a detach, which no API reports."""
-    admin, again = Person(site), "//meta[@http-equiv='refresh']/@content"
+    admin, again = ConsoleUser(site), "//meta[@http-equiv='refresh']/@content"
     volume = create_volume(site, admin, name="busy")
     volume_path, path = f"/console/volume/{volume}", f"/volume/v3/{'a' * 32}"
     site.call_api(admin, "POST", f"{path}/snapshots", {"snapshot": {"volume_id": volume}})
@@ -119,7 +119,7 @@ def test_page_refreshes_during_pending_operations(site: ConsoleSite) -> None:
     site.run(put(volumes.TABLE, "in-use", volumes.TABLE.c.id == volume))
     after = (
         f"{volume_path}?"
-        f"{detaching(PageRequest(site.site, Request('GET', '/', '', {}), {}), volume)}"
+        f"{detach_query(PageRequest(site.site, Request('GET', '/', '', {}), {}), volume)}"
     )
     page = admin.get(after)
     assert ("busy detaching" in page.main, page.values(again)) == (True, ["3"])

@@ -11,7 +11,7 @@ from urllib.request import HTTPCookieProcessor, Request, build_opener
 
 from lxml import html
 
-from dashboard.login import cookie_at
+from dashboard.login import cookie_name_for
 from tests.support.running_cloud import RunningCloud
 
 
@@ -43,7 +43,7 @@ class Visitor:
 
     def __init__(self, cloud: RunningCloud) -> None:
         self.site = cloud.env["OS_AUTH_URL"].removesuffix("/identity/v3")
-        self.cookie_name = cookie_at(self.site)
+        self.cookie_name = cookie_name_for(self.site)
         self._cookies = CookieJar()
         self._opener = build_opener(HTTPCookieProcessor(self._cookies))
 

@@ -160,7 +160,7 @@ def check_derived(device: Device, state: State) -> None:
         digests = [
             rows.register_digest(name, register.ballot) for name, register in in_range.items()
         ]
-        assert stats.digest == rows.fold(bytes(16), *digests)
+        assert stats.digest == rows.xor_digests(bytes(16), *digests)
         assert stats.stored_count == len(in_range)
         ballots = [register.ballot for register in in_range.values()]
         # The top ballot also covers purged registers.
@@ -192,14 +192,14 @@ def check_tallies(device: Device) -> None:
             continue
         where = rows.piece_tally_key(row.policy, partition, key[-1])
         count, size, digest = pieces[where]
-        folded = rows.fold(digest, rows.piece_digest(key[5:-1]))
+        folded = rows.xor_digests(digest, rows.piece_digest(key[5:-1]))
         pieces[where] = rows.PartitionDigest(count + 1, size + row.body_bytes, folded)
     ranges: dict[bytes, rows.PartitionDigest] = defaultdict(rows.PartitionDigest)
     for range_id in device.ranges():
         stats = device.stats(range_id)
         where = rows.range_tally_key(device.partition_of(range_id))
         count, size, digest = ranges[where]
-        folded = rows.fold(digest, rows.range_digest(range_id, stats))
+        folded = rows.xor_digests(digest, rows.range_digest(range_id, stats))
         ranges[where] = rows.PartitionDigest(
             count + (not stats.empty), size + stats.stored_count, folded
         )

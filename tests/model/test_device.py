@@ -25,7 +25,7 @@ from objectd.log.hints import HintWriter, hint_path
 from objectd.maintenance import compact
 from sim.disk import DiskState, SimDisk
 from sim.env import SimEnv
-from sim.faults import quiet
+from sim.faults import no_faults
 from sim.loop import SimLoop
 from tests.model.device_state import State, StoredRegister, check_derived, state_of
 
@@ -96,7 +96,7 @@ class DeviceHistory(RuleBasedStateMachine):
 
     @initialize(seed=st.integers(0, 2**32))
     def make(self, seed: int) -> None:
-        self.platter = DiskState(random.Random(seed), quiet(), CAPACITY)
+        self.platter = DiskState(random.Random(seed), no_faults(), CAPACITY)
         self.index = MemoryIndex()
         self.env = SimEnv(self.loop, random.Random(seed))
         self.open()
@@ -186,7 +186,7 @@ class DeviceHistory(RuleBasedStateMachine):
         return permitted
 
     def finish(self, answers: list[tuple[Any, OSError | None]], count: int) -> None:
-        self.run(self.device.log.idle())
+        self.run(self.device.log.wait_idle())
         assert len(answers) == count
         for write, error in answers:
             if error is None:

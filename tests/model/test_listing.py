@@ -17,7 +17,7 @@ from objectd.index.listing import Pager, list_page
 from objectd.index.memory import MemoryIndex
 from objectd.index.rows import RegisterRow
 from objectd.log.record import LogPosition
-from store.majority import Majority, plain
+from store.majority import Majority, simple_majority
 from store.ranges import ListedRow, _Merge
 from store.record import ListQuery
 from tests.model.memory_store import select
@@ -81,7 +81,7 @@ def put(index: MemoryIndex, name: str, version: int, *, live: bool, damaged: boo
         len(summary),
         0,
         0,
-        raw if len(raw) > rows.NAME_CUT_BYTES else b"",
+        raw if len(raw) > rows.NAME_TRUNCATE_BYTES else b"",
         summary,
         b"",
     )
@@ -234,7 +234,7 @@ class FakeReplicas:
     async def pages_to_merge(
         self, call: wire.ListCall, summary: type[Any]
     ) -> tuple[Mapping[int, wire.Page[Any]], Majority]:
-        return {n: decode(list_page(self._indexes[n], call)) for n in self._up}, plain(3)
+        return {n: decode(list_page(self._indexes[n], call)) for n in self._up}, simple_majority(3)
 
     async def settle(
         self, call: wire.ListCall, row: wire.Row[Any], summary: type[Any]
@@ -262,12 +262,12 @@ def replicas(draw: st.DrawFn) -> FakeReplicas:
 @settings(max_examples=300)
 @given(replicas(), queries(), st.sampled_from((1, 2, 3, 7, 1000)))
 def test_merged_page_contains_the_newest_rows(
-    world: FakeReplicas, query: ListQuery, rows_at_once: int
+    world: FakeReplicas, query: ListQuery, batch_rows: int
 ) -> None:
     """The result is the same for any missed writes, failed replica or chunk size."""
 
     async def work(_: World) -> Any:
-        return await _Merge(world, call_of(query), str, rows_at_once=rows_at_once).run()
+        return await _Merge(world, call_of(query), str, batch_rows=batch_rows).run()
 
     listed = run(work)
     truth = world.truth

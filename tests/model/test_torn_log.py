@@ -21,7 +21,7 @@ from objectd.index.memory import MemoryIndex
 from objectd.log import record as records
 from objectd.state import DeviceState, save_state
 from sim.disk import DiskState, SimDisk
-from sim.faults import quiet
+from sim.faults import no_faults
 from tests.model.device_state import State, StoredRegister, check_derived, state_of
 from tests.support.virtual_time import World, run
 
@@ -47,8 +47,8 @@ class Built:
         ahead_bytes: int = 0,
         closed: bool = False,
     ) -> None:
-        self.platter = DiskState(random.Random(1), quiet())
-        self.platter.ahead_bytes = ahead_bytes
+        self.platter = DiskState(random.Random(1), no_faults())
+        self.platter.preallocate_bytes = ahead_bytes
         self.states = [State()]
         self.starts: list[int] = []
 
@@ -61,7 +61,7 @@ class Built:
                     device.log.roll()
             if closed:
                 device.log.close_group()
-                await device.log.idle()
+                await device.log.wait_idle()
 
         run(work)
 
@@ -77,7 +77,7 @@ class Built:
                 head = wire.PutBlob(value[0], 0, RANGE, len(value[1]), block_sums(value[1]))
                 device.write_blob(head, value[1], answers.append)
                 state.blobs[value[0], 0] = value[1]
-        await device.log.idle()
+        await device.log.wait_idle()
         assert answers == [None] * len(group)
         self.states.append(state)
 
@@ -86,7 +86,7 @@ class Built:
 
         Also check that a second recovery changes nothing.
         """
-        platter = DiskState(random.Random(1), quiet())
+        platter = DiskState(random.Random(1), no_faults())
         platter.unreadable[segment] = unreadable
         platter.files = {path: bytearray(content) for path, content in self.platter.files.items()}
         platter.files[segment] = bytearray(data)
@@ -284,7 +284,7 @@ def test_unreadable_sector_is_treated_as_damage(sealed: bool) -> None:
             answers: list[OSError | None] = []
             name, record = register(100)
             device.write_register(record.accept(RANGE, name), record.body, answers.append)
-            await device.log.idle()
+            await device.log.wait_idle()
             assert answers == [None]
 
         run(write)
@@ -342,9 +342,9 @@ def test_damaged_drop_list_does_not_cause_doubt() -> None:
         device.write_blob(
             wire.PutBlob(blobs[0], 0, RANGE, 1, block_sums(b"x")), b"x", lambda _: None
         )
-        await device.log.idle()
+        await device.log.wait_idle()
         device.write_drop(blobs, lambda _: None)
-        await device.log.idle()
+        await device.log.wait_idle()
 
     run(drop)
     data = built.platter.files[SEGMENT]
@@ -379,7 +379,7 @@ def test_hole_in_last_group_is_damage_after_reopen() -> None:
     async def work(world: World) -> None:
         device = Device(world.env(), SimDisk(built.platter), MemoryIndex(), IDENTITY)
         device.log.close_group()
-        await device.log.idle()
+        await device.log.wait_idle()
 
     run(work)
     data = built.platter.files[SEGMENT]
@@ -436,7 +436,7 @@ def test_record_lost_during_index_replay_causes_doubt() -> None:
         for number in range(1, 4):
             name, record = register(number)
             device.write_register(record.accept(RANGE, name), record.body, lambda _: None)
-            await device.log.idle()
+            await device.log.wait_idle()
         data = built.platter.files[SEGMENT]
         at = data.index(b"name 1")
         data[at - 30 : at + 30] = b"?" * 60
@@ -465,7 +465,7 @@ def test_next_accept_repairs_damaged_register() -> None:
     async def heal(_: World) -> None:
         answers: list[OSError | None] = []
         device.write_register(record.accept(RANGE, name), record.body, answers.append)
-        await device.log.idle()
+        await device.log.wait_idle()
         assert answers == [None]
 
     run(heal)
@@ -536,16 +536,16 @@ def test_corrupt_kind_byte_never_silently_loses_a_record(kind: int, more: bool) 
 
     This holds even if a second header byte is corrupt (`more`).
     """
-    platter = DiskState(random.Random(1), quiet())
+    platter = DiskState(random.Random(1), no_faults())
 
     async def work(world: World) -> None:
         device = Device(world.env(), SimDisk(platter), MemoryIndex(), IDENTITY)
         record = register(1)[1]
         device.write_ceiling(10**17, lambda _: None)
         device.write_register(record.accept(RANGE, b"n"), record.body, lambda _: None)
-        await device.log.idle()
+        await device.log.wait_idle()
         device.log.close_group()
-        await device.log.idle()
+        await device.log.wait_idle()
         original_files = dict(platter.files)
         for met in list(device.log.scan(1)):
             platter.files = {path: bytearray(data) for path, data in original_files.items()}

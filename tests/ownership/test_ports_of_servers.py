@@ -82,7 +82,7 @@ def test_address_is_not_reused_while_guest_may_still_run(
     site.env.advance(60)
     assert site.call("DELETE", f"/servers/{first['id']}").status == 204
 
-    with site.hurry(first["id"]):
+    with site.fast_forward(first["id"]):
         site.run_until_idle()
     assert site.status(first["id"]) == "gone"
     ((_, address),) = networks.add().addresses
@@ -106,7 +106,7 @@ def test_user_port_address_stays_reserved_while_guest_may_run(
     networks.do(lambda db: record(db, networks.service, host, HostReport("")))
     site.apis[host].down = cut_off
     assert site.call("DELETE", f"/servers/{first['id']}").status == 204
-    with site.hurry(first["id"]) if cut_off else nullcontext():
+    with site.fast_forward(first["id"]) if cut_off else nullcontext():
         site.run_until_idle()
     assert site.status(first["id"]) == "gone"
     assert site.call("DELETE", f"/ports/{port.id}", prefix=NETWORKING).status == 204

@@ -45,12 +45,12 @@ class AcceptorRules(RuleBasedStateMachine):
         assert ballot > self.promised[key], "promised below an earlier promise"
         assert ballot > self.held[key]
         self.stage = stage_of(ballot)  # The stage is fenced durably before the promise.
-        needed_us = self.acceptor.needs_ceiling(ballot)
+        needed_us = self.acceptor.required_ceiling(ballot)
         if needed_us is not None:
             assert needed_us >= clock_of(ballot)
             self.synced_us = max(self.synced_us, needed_us)
-            self.acceptor.ceiling_synced(needed_us)
-            assert self.acceptor.needs_ceiling(ballot) is None
+            self.acceptor.on_ceiling_synced(needed_us)
+            assert self.acceptor.required_ceiling(ballot) is None
         self.acceptor.promise(key, ballot)
         self.promised[key] = ballot
 
@@ -68,10 +68,10 @@ class AcceptorRules(RuleBasedStateMachine):
             return
         assert highest_held == ZERO
         self.stage = stage_of(ballot)
-        needed_us = self.acceptor.needs_ceiling(ballot)
+        needed_us = self.acceptor.required_ceiling(ballot)
         if needed_us is not None:
             self.synced_us = max(self.synced_us, needed_us)
-            self.acceptor.ceiling_synced(needed_us)
+            self.acceptor.on_ceiling_synced(needed_us)
         self.acceptor.promise(b"", ballot)
         self.promised = {key: max(previous, ballot) for key, previous in self.promised.items()}
 
@@ -85,7 +85,7 @@ class AcceptorRules(RuleBasedStateMachine):
             return
         assert ballot >= self.promised[key], "accepted below a promise"
         assert ballot > self.held[key], "accepted below what is held"
-        self.acceptor.accepting(key, ballot)
+        self.acceptor.begin_accept(key, ballot)
         self.writing[key] = ballot
 
     @precondition(lambda self: self.writing)
@@ -95,7 +95,7 @@ class AcceptorRules(RuleBasedStateMachine):
         ballot = self.writing.pop(key)
         if good:
             self.held[key] = ballot
-            self.acceptor.stored(key, ballot)
+            self.acceptor.finish_accept(key, ballot)
 
     @rule(data=st.data())
     def restart(self, data: st.DataObject) -> None:
@@ -135,7 +135,7 @@ def test_many_promises_are_kept_in_bounded_memory() -> None:
     """Old promises are merged into the promise floor, which still enforces them."""
     count = acceptors.PROMISES_MAX * 2
     acceptor = Acceptor(0)
-    acceptor.ceiling_synced(10**9)
+    acceptor.on_ceiling_synced(10**9)
     for number in range(count):
         key, ballot = b"%d" % number, pack_ballot(0, number + 1, 1)
         assert acceptor.prepare_blocker(key, ballot, ZERO) is None
@@ -152,12 +152,12 @@ def test_ceiling_is_requested_ahead_of_need() -> None:
     acceptor = Acceptor(0)
     synced = 0
     clock = 10**15
-    acceptor.ceiling_synced(clock + CEILING_AHEAD_US)
+    acceptor.on_ceiling_synced(clock + CEILING_AHEAD_US)
     for _ in range(100):
         clock += CEILING_AHEAD_US // 5
-        assert acceptor.needs_ceiling(pack_ballot(0, clock, 1)) is None
-        ahead = acceptor.wants_ceiling(clock)
+        assert acceptor.required_ceiling(pack_ballot(0, clock, 1)) is None
+        ahead = acceptor.advance_ceiling(clock)
         if ahead is not None:
-            acceptor.ceiling_synced(ahead)
+            acceptor.on_ceiling_synced(ahead)
             synced += 1
     assert 20 < synced < 60

@@ -13,7 +13,7 @@ from proxy.access import policy
 from proxy.access.actions import ACTIONS
 from proxy.access.condition import KEYS, OPERATORS
 from proxy.access.decision import AccessRequest, decide, needs_object
-from proxy.access.pattern import continues, matches, wildcards
+from proxy.access.pattern import can_extend_to_match, matches, wildcards
 from proxy.access.principal import ANONYMOUS, Principal, canonical_id
 
 PEOPLE = [
@@ -183,4 +183,4 @@ def test_wildcard_patterns_match_like_regular_expressions(pattern, text):
     expression = "".join({"*": ".*", "?": "."}.get(character, character) for character in pattern)
     assert matches(wildcards(pattern), text) == bool(re.fullmatch(expression, text))
     if matches(wildcards(pattern), text):
-        assert all(continues(wildcards(pattern), text[:end]) for end in range(len(text)))
+        assert all(can_extend_to_match(wildcards(pattern), text[:end]) for end in range(len(text)))

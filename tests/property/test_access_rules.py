@@ -7,7 +7,7 @@ import re
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.auth.access_rules import WILD, AccessRule, pattern_of, permits
+from core.auth.access_rules import WILDCARD, AccessRule, pattern_of, permits
 
 PIECES = st.sampled_from(["a", "b", "/", "*", "**", "{x}", "ab/", "."])
 
@@ -18,7 +18,7 @@ def test_rule_matches_same_paths_as_regular_expression(pieces: list[str], path: 
     rule = "/" + "".join(pieces)
     expression = "".join(
         ".*" if part.startswith("**") else "[^/]+" if number % 2 else re.escape(part)
-        for number, part in enumerate(WILD.split(rule))
+        for number, part in enumerate(WILDCARD.split(rule))
     )
     expected = re.fullmatch(expression, f"/{path}") is not None
     assert pattern_of(rule).matches(f"/{path}") == expected

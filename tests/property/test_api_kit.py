@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from authd.login.scope import scope_of
+from authd.login.scope import parse_scope
 from core.api import schema
 from core.api.app import decode_body
 from core.api.fault import Fault
@@ -144,7 +144,7 @@ def test_any_body_decodes_to_object_or_returns_400(raw):
 @given(value=JSON)
 def test_any_login_scope_parses_or_returns_400(value):
     try:
-        scope = scope_of(value)
+        scope = parse_scope(value)
     except Fault as fault:
         assert_bad_request(fault)
     else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from authd.assignment.assignments import Assignment, AssignmentGraph, effective
+from authd.assignment.assignments import Assignment, AssignmentGraph, expand_grants
 
 USERS, GROUPS, PROJECTS, ROLES = ("u1", "u2"), ("g1", "g2"), ("p1", "p2"), ("r1", "r2", "r3", "r4")
 GRANTS = st.lists(
@@ -54,7 +54,7 @@ def test_effective_assignments_are_unique_and_per_user(
 
     Every effective assignment traces back to a grant.
     """
-    assignments = effective(grants, world)
+    assignments = expand_grants(grants, world)
     assert len(assignments) == len(set(assignments))
     for assignment in assignments:
         assert assignment.actor == "user"
@@ -76,4 +76,4 @@ def test_effective_assignments_are_unique_and_per_user(
 def test_adding_grant_never_removes_effective_assignment(
     grants: list[Assignment], world: AssignmentGraph
 ) -> None:
-    assert set(effective(grants[1:], world)) <= set(effective(grants, world))
+    assert set(expand_grants(grants[1:], world)) <= set(expand_grants(grants, world))

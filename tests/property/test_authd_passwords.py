@@ -47,18 +47,18 @@ def test_lockout_follows_failures_and_expires(
     """
     state = dict(user)
     for _ in range(settings.lockout_failure_attempts):
-        if password_rules.locked(settings, state, now_us):
+        if password_rules.is_locked(settings, state, now_us):
             break
-        count = password_rules.failures_after(settings, state, now_us)
+        count = password_rules.next_failure_count(settings, state, now_us)
         state = {**state, "failed_count": count, "failed_us": now_us}
     excepted = bool(user["options"].get("ignore_lockout_failure_attempts"))
     lockout_enabled = settings.lockout_failure_attempts > 0 and settings.lockout_duration_s > 0
     if lockout_enabled and not excepted:
-        assert password_rules.locked(settings, state, now_us)
+        assert password_rules.is_locked(settings, state, now_us)
     end_us = state["failed_us"] + settings.lockout_duration_s * password_rules.SECOND_US
-    assert not password_rules.locked(settings, state, max(end_us, now_us))
+    assert not password_rules.is_locked(settings, state, max(end_us, now_us))
     if excepted:
-        assert not password_rules.locked(settings, state, now_us)
+        assert not password_rules.is_locked(settings, state, now_us)
 
 
 @given(SETTINGS, USERS, TIMES, st.booleans())
@@ -72,7 +72,7 @@ def test_new_password_expires_only_if_change_is_required(
     until_us = password_rules.expires_us(
         settings, user["options"], now_us, self_service=self_service
     )
-    now_expired = password_rules.expired(user["options"], until_us, now_us)
+    now_expired = password_rules.is_expired(user["options"], until_us, now_us)
     ignored = bool(user["options"].get("ignore_password_expiry"))
     expected = settings.change_password_upon_first_use and not self_service and not ignored
     assert now_expired == expected

@@ -109,9 +109,9 @@ def test_delegated_identity_cannot_create_credentials(
     lent = {"application_credential", "ec2credential"} & set(methods)
     if trust_id or credential_id or lent:
         with pytest.raises(Fault):
-            delegation.reject_any(identity)
+            delegation.reject_delegated(identity)
     else:
-        delegation.reject_any(identity)
+        delegation.reject_delegated(identity)
         delegation.reject_for_trusts(identity)
         delegation.reject_for_application_credentials(identity, change=True)
     if credential_id or lent:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from blockd import times
 from blockd.api.backups import decode_record
-from blockd.api.schemas import metadata, number, specs
+from blockd.api.schemas import metadata, parse_integer, specs
 from blockd.backup import manifest
 from blockd.backup.manifest import CHUNK_BYTES, Chunk, Manifest
 from core.api.fault import Fault
@@ -67,7 +67,7 @@ PART = st.dictionaries(FIELD, JSON, max_size=4)
 
 @given(JSON)
 def test_validators_pass_or_raise_400(value):
-    for check in (metadata, specs, lambda v, w: number(v, w, 1, 16384)):
+    for check in (metadata, specs, lambda v, w: parse_integer(v, w, 1, 16384)):
         status = 0
         try:
             check(value, "x")

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
 from ring.policy import Policy
-from store.blobs import Written
+from store.blobs import WrittenBlob
 from store.body import BodyWriter, read_extents, slice_extents
 from store.record import Extent, stripe_id
 from tests.support.virtual_time import World, run
@@ -27,12 +27,14 @@ class MemoryBlobs:
         self.dropped: list[bytes] = []
         self.fail_at = -1
 
-    async def write(self, policy: Policy, owner: bytes, stripe: bytes, blob: bytes) -> Written:
+    async def write(self, policy: Policy, owner: bytes, stripe: bytes, blob: bytes) -> WrittenBlob:
         if len(self.stored) == self.fail_at:
             raise OSError("no room")
         assert blob not in self.stored
         self.stored[blob] = stripe
-        return Written(Extent(blob, policy.id, len(stripe), 0, len(stripe)), 7 + len(self.stored))
+        return WrittenBlob(
+            Extent(blob, policy.id, len(stripe), 0, len(stripe)), 7 + len(self.stored)
+        )
 
     def drop(self, blobs) -> None:
         self.dropped += [blob for blob, _ in blobs]

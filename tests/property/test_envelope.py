@@ -12,7 +12,15 @@ from hypothesis import strategies as st
 
 from core.ballot import ZERO, clock_of, pack_ballot
 from core.limits import LINEAGE_MAX, LINEAGE_WINDOW_US
-from store.envelope import EMPTY, NIL, Envelope, descend, knows, seal, unseal
+from store.envelope import (
+    EMPTY,
+    NIL,
+    Envelope,
+    child_envelope,
+    decode_envelope,
+    encode_envelope,
+    was_applied,
+)
 
 steps = st.lists(
     st.tuples(st.integers(1, LINEAGE_WINDOW_US // 3), st.integers(0, 3)), min_size=1, max_size=120
@@ -28,7 +36,7 @@ def history(moves: list[tuple[int, int]]) -> tuple[list[bytes], list[Envelope]]:
     for advance, proposer in moves:
         clock += advance
         ids.append(pack_ballot(0, clock, proposer))
-        envelopes.append(descend(envelopes[-1], ids[-1], RECORD))
+        envelopes.append(child_envelope(envelopes[-1], ids[-1], RECORD))
     return ids, envelopes[1:]
 
 
@@ -37,9 +45,9 @@ def test_envelope_never_denies_an_applied_request(moves: list[tuple[int, int]]) 
     """`knows` returns True while the lineage has the request and None after that."""
     ids, envelopes = history(moves)
     for position, envelope in enumerate(envelopes):
-        assert knows(envelope, ids[position]) is True
+        assert was_applied(envelope, ids[position]) is True
         for request in ids[: position + 1]:
-            assert knows(envelope, request) is not False
+            assert was_applied(envelope, request) is not False
 
 
 @given(steps, st.integers(0, 119), st.integers(0, 3))
@@ -50,7 +58,7 @@ def test_unapplied_request_is_denied_or_unknown(
     ids, envelopes = history(moves)
     chosen = ids[at % len(ids)]
     never = pack_ballot(0, clock_of(chosen), 100 + proposer)
-    result = knows(envelopes[-1], never)
+    result = was_applied(envelopes[-1], never)
     assert result is not True
     assert (result is None) == (never <= envelopes[-1].floor)
 
@@ -79,7 +87,7 @@ def test_lineage_evicts_smallest_ids_first(keep: int, count: int) -> None:
     ids = [pack_ballot(0, 10**15 + n, 0) for n in range(count)]
     envelope = EMPTY
     for request in ids:
-        envelope = descend(envelope, request, RECORD, lineage_max=keep)
+        envelope = child_envelope(envelope, request, RECORD, lineage_max=keep)
     assert list(envelope.lineage) == ids[-keep:]
     assert envelope.floor == (ids[-keep - 1] if count > keep else ZERO)
 
@@ -87,14 +95,14 @@ def test_lineage_evicts_smallest_ids_first(keep: int, count: int) -> None:
 def test_repeated_request_leaves_envelope_unchanged() -> None:
     """A retried request appears only once in the lineage."""
     request = pack_ballot(0, 10**15, 1)
-    once = descend(EMPTY, request, RECORD)
-    assert descend(once, request, RECORD) == once
+    once = child_envelope(EMPTY, request, RECORD)
+    assert child_envelope(once, request, RECORD) == once
 
 
 @given(steps)
 def test_envelope_round_trips(moves: list[tuple[int, int]]) -> None:
     envelope = history(moves)[1][-1]
-    back = unseal(seal(envelope))
+    back = decode_envelope(encode_envelope(envelope))
     assert (back.floor, back.lineage, bytes(back.record)) == (
         envelope.floor,
         envelope.lineage,
@@ -105,14 +113,14 @@ def test_envelope_round_trips(moves: list[tuple[int, int]]) -> None:
 @given(st.binary(min_size=1, max_size=80))
 def test_garbage_raises_only_decode_error(data: bytes) -> None:
     try:
-        unseal(data)
+        decode_envelope(data)
     except msgspec.DecodeError:
         return
 
 
 def test_an_absent_register_has_an_empty_envelope() -> None:
     """An empty envelope has no lineage and a nil record."""
-    assert unseal(b"") is EMPTY
+    assert decode_envelope(b"") is EMPTY
     assert bytes(EMPTY.record) == NIL
     with pytest.raises(msgspec.DecodeError):
-        unseal(b"\xc1")
+        decode_envelope(b"\xc1")

@@ -143,7 +143,7 @@ def attack(data: bytes, *, proven: bool) -> tuple[list[Frame], bool]:
         attacker_calls = len(calls)
         honest = Link(world.env(), ADDRESS, KEY)
         assert await honest.wait_up(5)
-        assert (await honest.ask(1, 0, b"alive")).status == 0
+        assert (await honest.request(1, 0, b"alive")).status == 0
         del calls[attacker_calls:]
         return attacker.lost
 

@@ -14,13 +14,13 @@ from core.api.query import Query
 from core.errors import Refused
 from core.http.ssrf import check, check_literal, embedded, parse_url
 from imaged import listing
-from imaged.attributes import split
+from imaged.attributes import split_attributes
 from imaged.content import data_runs
 from imaged.formats.detect import detect, rejection_reason
 from imaged.formats.finding import READ_BYTES_MAX, VIRTUAL_BYTES_MAX, Finding
 from imaged.ingest.format_check import READ_COUNT_MAX
 from imaged.metadefs.schemas import CHECK_NAMESPACE
-from imaged.patch import KINDS, parse, parse_pointer
+from imaged.patch import MEDIA_TYPES, parse, parse_pointer
 from tests.support import disk_images as made
 
 SEEDS = [
@@ -121,7 +121,7 @@ NAMES = st.sampled_from(
 )
 
 
-@given(st.sampled_from([*KINDS, "application/json", ""]), JSON)
+@given(st.sampled_from([*MEDIA_TYPES, "application/json", ""]), JSON)
 def test_any_patch_parses_or_is_rejected(kind: str, body: object) -> None:
     """The result is a list of changes, or a 400, 403 or 415 error."""
     changes = outcome(lambda: parse(kind, body), 400, 403, 415)
@@ -142,7 +142,7 @@ def test_any_patch_parses_or_is_rejected(kind: str, body: object) -> None:
 )
 def test_any_patch_operation_parses_or_is_rejected(body: list[dict[str, object]]) -> None:
     """These inputs are closer to valid JSON Patch operations."""
-    changes = outcome(lambda: parse(KINDS[1], body), 400, 403)
+    changes = outcome(lambda: parse(MEDIA_TYPES[1], body), 400, 403)
     assert changes is None or all(change.name for change in changes)
 
 
@@ -165,7 +165,7 @@ def test_json_pointer_unescapes_its_parts(parts: list[str]) -> None:
 @given(st.dictionaries(NAMES | st.text(max_size=300), JSON, max_size=5))
 def test_any_new_image_body_parses_or_is_rejected(body: dict[str, object]) -> None:
     """Every attribute is either a standard attribute or a string property."""
-    described = outcome(lambda: split(dict(body)), 400, 403)
+    described = outcome(lambda: split_attributes(dict(body)), 400, 403)
     if described is not None:
         base, properties = described
         assert all(isinstance(value, str) for value in properties.values())

@@ -10,15 +10,15 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from blockd.nbd import wire
-from blockd.nbd.negotiation import Negotiation, Offer, ProtocolViolation
+from blockd.nbd.negotiation import ExportOffer, Negotiation, ProtocolViolation
 from blockd.nbd.wire import Option, Transmission
 from core.errors import Corrupt
 
-OFFER = Offer("secret-export", 1 << 30, Transmission.HAS_FLAGS, "words", ("monday",))
+OFFER = ExportOffer("secret-export", 1 << 30, Transmission.HAS_FLAGS, "words", ("monday",))
 
 
 def negotiation(*, tls: bool) -> Negotiation:
-    def find(name: str) -> Offer | None:
+    def find(name: str) -> ExportOffer | None:
         return OFFER if name in {"", OFFER.name} else None
 
     return Negotiation(find, lambda: [OFFER], tls=tls)
@@ -62,7 +62,7 @@ def run(data: bytes, cuts: list[int], *, tls: bool) -> tuple[bytes | None, Negot
     edges = sorted({min(cut, len(data)) for cut in cuts} | {0, len(data)})
     try:
         for start, end in itertools.pairwise(edges):
-            if handshake.agreed is None and not handshake.closed and not handshake.start_tls:
+            if handshake.negotiated is None and not handshake.closed and not handshake.start_tls:
                 reply += handshake.feed(data[start:end])
     except ProtocolViolation:
         return None, handshake
@@ -75,14 +75,14 @@ def test_any_handshake_gets_reply_or_disconnect(data: bytes, cuts: list[int]) ->
     reply, handshake = run(data, cuts, tls=False)
     again, other = run(data, [], tls=False)
     assert reply == again
-    assert (handshake.agreed, handshake.closed) == (other.agreed, other.closed)
+    assert (handshake.negotiated, handshake.closed) == (other.negotiated, other.closed)
 
 
 @given(conversations)
 def test_nothing_is_revealed_before_tls(data: bytes) -> None:
     """No export's name or existence is revealed, and transmission never starts."""
     reply, handshake = run(data, [], tls=True)
-    assert handshake.agreed is None
+    assert handshake.negotiated is None
     for word in (b"secret-export", b"words", b"monday", b"base:"):
         assert word not in (reply or b"")
 

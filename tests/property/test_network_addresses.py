@@ -21,7 +21,7 @@ from networkd.ipam.addresses import (
     AddressSpace,
     allocate,
     check_pools,
-    compacted,
+    collapse_prefixes,
     default_gateway,
     default_pools,
     eui64,
@@ -142,7 +142,7 @@ def test_eui64_address_contains_prefix_and_mac(octets: bytes, prefix: int) -> No
 
 @given(st.lists(NETS_V4, min_size=1, max_size=6), st.integers(8, 32))
 def test_allocated_prefixes_are_inside_pool_and_disjoint(nets: list[Any], length: int) -> None:
-    prefixes = compacted(map(str, nets))
+    prefixes = collapse_prefixes(map(str, nets))
     allocated: list[str] = []
     for _ in range(8):
         prefix = first_free_cidr(prefixes, allocated, length)
@@ -169,10 +169,10 @@ def test_removing_prefixes_leaves_exactly_the_rest(nets: list[str], gone: list[s
         networks = map(ipaddress.ip_network, cidrs)
         return {int(net[0]) + n for net in networks for n in range(net.num_addresses)}
 
-    prefixes = compacted(nets)
+    prefixes = collapse_prefixes(nets)
     rest = subtract_prefixes(prefixes, [*gone, "2001:db8::/32"])
     assert hosts(rest) == hosts(prefixes) - hosts(gone)
-    assert rest == compacted(rest)
+    assert rest == collapse_prefixes(rest)
     assert first_uncovered(rest, prefixes) is None
     removed = hosts(gone) & hosts(prefixes)
     single = [f"{ipaddress.IPv4Address(value)}/32" for value in sorted(removed)[:3]]
@@ -181,7 +181,7 @@ def test_removing_prefixes_leaves_exactly_the_rest(nets: list[str], gone: list[s
 
 CONVERTERS = [
     converters.text(20),
-    converters.plain(20),
+    converters.single_line(20),
     converters.boolean,
     converters.integer(0, 9),
     converters.choice("a", 4),
@@ -194,7 +194,7 @@ CONVERTERS = [
     converters.dns_domain,
     converters.array(converters.address),
     converters.record({"a": converters.address}, "a"),
-    converters.plain_object,
+    converters.free_form_object,
     converters.optional(converters.cidr),
     security.protocol,
     security.ethertype,
@@ -219,7 +219,7 @@ def test_converters_accept_or_return_400(value: Any) -> None:
 def test_plain_text_is_a_single_line(value: str) -> None:
     """Accepted text contains no character that any reader treats as a line break."""
     try:
-        converted = converters.plain()(value, "x")
+        converted = converters.single_line()(value, "x")
     except Fault:
         return
     assert len(converted.splitlines()) <= 1

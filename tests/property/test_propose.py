@@ -9,7 +9,7 @@ from core.ballot import ZERO, pack_ballot
 from core.rpc.frame import Frame
 from objectd import wire
 from store import propose
-from store.majority import plain
+from store.majority import simple_majority
 from store.propose import Blocked, Fenced, QuorumValue
 
 COUNTS = (1, 2, 3, 4, 5)
@@ -66,7 +66,7 @@ def test_round_needs_majority_and_takes_highest_ballot(round_) -> None:
     It is confirmed only if a majority holds its ballot.
     """
     count, replies, wants, yes = round_
-    judged = propose.evaluate_replies(replies, plain(count), wants)
+    judged = propose.evaluate_replies(replies, simple_majority(count), wants)
     if len(yes) * 2 <= count:
         assert isinstance(judged, Blocked)
         return
@@ -75,7 +75,7 @@ def test_round_needs_majority_and_takes_highest_ballot(round_) -> None:
     assert judged.state.ballot == best
     same = sum(ballot == best for ballot in yes.values())
     assert judged.confirmed == (same * 2 > count)
-    settled = propose.ReadEvaluator(plain(count), wants).is_decided(replies)
+    settled = propose.ReadEvaluator(simple_majority(count), wants).is_decided(replies)
     assert settled == (judged.confirmed and judged.complete)
 
 
@@ -83,7 +83,7 @@ def test_round_needs_majority_and_takes_highest_ballot(round_) -> None:
 def test_complete_body_belongs_to_chosen_ballot(round_) -> None:
     """Bytes come only from a replica with the chosen ballot, and full bodies are verified."""
     count, replies, wants, _ = round_
-    judged = propose.evaluate_replies(replies, plain(count), wants)
+    judged = propose.evaluate_replies(replies, simple_majority(count), wants)
     if not isinstance(judged, QuorumValue) or not judged.complete or judged.state.ballot == ZERO:
         return
     body = bytes(judged.body)
@@ -96,14 +96,14 @@ def test_complete_body_belongs_to_chosen_ballot(round_) -> None:
 def test_rejection_is_never_counted_as_grant(round_) -> None:
     """`blocked` reports the highest blocking ballot and the lost and full replicas."""
     count, replies, _, yes = round_
-    blockers = propose.blocked(replies, count)
+    blockers = propose.summarize_failure(replies, count)
     refused = [f for f in replies.values() if f.status == wire.REFUSED]
     expected = max((wire.decode_rejection(f.head).ballot for f in refused), default=ZERO)
     assert blockers.above == expected
     assert blockers.full == any(frame.status == wire.FULL for frame in replies.values())
     full = sum(frame.status == wire.FULL for frame in replies.values())
     assert blockers.lost == count - len(yes) - len(refused) - full
-    assert plain(count).granted(replies) == (len(yes) * 2 > count)
+    assert simple_majority(count).granted(replies) == (len(yes) * 2 > count)
 
 
 @given(rounds(), st.integers(1, 9), st.integers(0, 4))
@@ -111,4 +111,4 @@ def test_one_fence_overrides_all_grants(round_, stage: int, position: int) -> No
     """A replica at a later stage stops the round, regardless of the other replies."""
     count, replies, wants, _ = round_
     replies[position % count] = rejection_frame(wire.STALE, pack_ballot(stage, 0, 0))
-    assert propose.evaluate_replies(replies, plain(count), wants) == Fenced(stage)
+    assert propose.evaluate_replies(replies, simple_majority(count), wants) == Fenced(stage)

@@ -19,7 +19,7 @@ from ring.file import decode_epoch, encode_epoch
 from ring.moves import moves_between
 from ring.report import report_table
 from ring.target import device_shares
-from ring.tree import grow
+from ring.tree import build_tree
 from tests.model import rings
 
 WEIGHTS = st.sampled_from([0.0, 0.1, 1.0, 1.0, 1.0, 2.0, 5.0])
@@ -76,7 +76,7 @@ def assert_settled(draft: Draft, epoch: Epoch) -> None:
         assert all(len(set(row)) == width for row in rings.rows(epoch, width))
         counts = rings.partition_counts(epoch, width)
         shares = device_shares(
-            grow(epoch.devices), weights, width, overload=draft.settings.overload
+            build_tree(epoch.devices), weights, width, overload=draft.settings.overload
         )
         for device, share in zip(epoch.devices, shares, strict=True):
             assert abs(counts[device.id] - share * epoch.part_count) < 1

@@ -84,7 +84,7 @@ def test_every_name_has_unique_key_within_lmdb_limit(
 @given(names, names)
 def test_keys_sort_like_names_up_to_truncation(one: bytes, other: bytes) -> None:
     """Names that differ only after the truncation point are sorted by full name later."""
-    cut = rows.NAME_CUT_BYTES
+    cut = rows.NAME_TRUNCATE_BYTES
     if one[:cut] != other[:cut]:
         assert (rows.name_key(one) < rows.name_key(other)) == (one < other)
 
@@ -94,6 +94,6 @@ def test_digest_fold_is_commutative_and_self_inverse(digests: list[bytes], chanc
     """A range's digest depends only on the set of its members."""
     shuffled = list(digests)
     chance.shuffle(shuffled)  # type: ignore[attr-defined]
-    folded = rows.fold(bytes(16), *digests)
-    assert folded == rows.fold(bytes(16), *shuffled)
-    assert rows.fold(folded, *digests) == bytes(16)
+    folded = rows.xor_digests(bytes(16), *digests)
+    assert folded == rows.xor_digests(bytes(16), *shuffled)
+    assert rows.xor_digests(folded, *digests) == bytes(16)

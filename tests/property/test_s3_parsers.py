@@ -21,10 +21,10 @@ from proxy.s3 import (
     xml,
 )
 from proxy.s3 import range as range_
-from proxy.s3.chunked import Chain, Decoder
+from proxy.s3.chunked import Decoder, SignatureChain
 from proxy.s3.continuation_token import decode_token, encode_token
-from proxy.s3.copy import copy_source
-from proxy.s3.errors import S3Error, of_failure
+from proxy.s3.copy import parse_copy_source
+from proxy.s3.errors import S3Error, to_s3_error
 from proxy.s3.sigv4 import Message
 
 LINE = st.text(st.characters(max_codepoint=255), max_size=200)
@@ -173,7 +173,7 @@ CHUNKY = st.lists(
 
 
 def decoder_of(mode: str, length: int) -> Decoder:
-    chain = Chain(b"k", "t", "s", "seed") if mode != chunked.UNSIGNED_TRAILER else None
+    chain = SignatureChain(b"k", "t", "s", "seed") if mode != chunked.UNSIGNED_TRAILER else None
     announced = frozenset({"x-amz-checksum-crc32"}) if mode != chunked.SIGNED else frozenset()
     return Decoder(mode, length, chain=chain, announced=announced)
 
@@ -245,9 +245,9 @@ XML_TEXT = st.lists(
 def grants_of(node):
     """Parse the ACL of a document, converting errors to S3 errors."""
     try:
-        return acl.of_document(node, "AUTH_own")
+        return acl.parse_document(node, "AUTH_own")
     except Refused as error:
-        raise of_failure(error) from None
+        raise to_s3_error(error) from None
 
 
 @given(
@@ -262,7 +262,7 @@ def test_any_xml_document_parses_or_is_malformed(body):
         node = refuses_or_returns(xml.parse, body, root)
         if node is not None:
             assert b"<!DOCTYPE" not in body.partition(b"<" + root.encode())[0]
-            refuses_or_returns(tagging.of_document, node, 10)
+            refuses_or_returns(tagging.parse_document, node, 10)
             refuses_or_returns(grants_of, node)
 
 
@@ -306,7 +306,7 @@ def test_ranges_lie_inside_the_object(header, size):
 @settings(max_examples=400, deadline=None)
 def test_copy_source_has_bucket_and_key_or_is_rejected(header):
     """Neither part is empty, contains NUL or is too long."""
-    source = refuses_or_returns(copy_source, header)
+    source = refuses_or_returns(parse_copy_source, header)
     if source is not None:
         bucket, key, _ = source
         assert bucket
@@ -336,17 +336,17 @@ TAG_TEXT = st.text("abcü0 +-=._:/@", min_size=1, max_size=20)
 def test_tags_round_trip(tags):
     """The stored form, the header and the XML document give the same tags."""
     pairs = list(tags.items())
-    stored = tagging.encoded(pairs)
-    assert tagging.decoded(stored) == pairs
+    stored = tagging.encode(pairs)
+    assert tagging.decode(stored) == pairs
     assert tagging.count(stored) == len(pairs)
-    assert tagging.of_header(stored) == stored
-    assert tagging.of_document(xml.parse(tagging.render(stored), "Tagging"), 10) == stored
+    assert tagging.parse_header(stored) == stored
+    assert tagging.parse_document(xml.parse(tagging.render(stored), "Tagging"), 10) == stored
 
 
 @given(value=LINE)
 @settings(max_examples=300, deadline=None)
 def test_any_tagging_header_parses_or_is_rejected(value):
-    refuses_or_returns(tagging.of_header, value)
+    refuses_or_returns(tagging.parse_header, value)
 
 
 @given(
@@ -407,7 +407,7 @@ FORM_PIECES = st.lists(
 @given(pieces=FORM_PIECES)
 @settings(max_examples=500, deadline=None)
 def test_any_multipart_form_parses_or_is_rejected(pieces):
-    parser = form.Form(b"B")
+    parser = form.FormParser(b"B")
 
     def run():
         for piece in pieces:

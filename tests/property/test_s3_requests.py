@@ -12,7 +12,7 @@ from core.http.server import Body, Request
 from proxy.s3.app import S3Api
 from proxy.s3.xml import parse
 from tests.model.memory_store import MemoryStore
-from tests.support.static_authenticator import StaticGate
+from tests.support.static_authenticator import StaticAuthenticator
 from tests.unit.proxy_s3.signer import MODES, SHA256, Signer
 from tests.unit.proxy_s3.site import CREDENTIALS, POLICIES
 
@@ -119,7 +119,7 @@ def test_no_signed_request_causes_internal_error(
 
     env = FixedEnv()
     store = MemoryStore(env.wall_us, POLICIES)
-    front = S3Api(store, env, StaticGate(env, CREDENTIALS))
+    front = S3Api(store, env, StaticAuthenticator(env, CREDENTIALS))
     signer = Signer("localhost")
     signer.now = datetime.fromtimestamp(1_700_000_000, UTC)
 

@@ -189,10 +189,10 @@ def test_any_metadata_headers_parse_or_are_rejected(headers):
 @given(TEXT)
 def test_acl_cleaning_is_idempotent(text):
     try:
-        cleaned = acl.clean(text, write=False)
+        cleaned = acl.normalize(text, write=False)
     except ValueError:
         return
-    assert acl.clean(cleaned, write=False) == cleaned
+    assert acl.normalize(cleaned, write=False) == cleaned
     acl.permits(cleaned, (), referer=text)
 
 
@@ -301,7 +301,7 @@ def test_deeply_nested_manifest_is_rejected():
 def test_stored_manifest_round_trips_and_can_be_uploaded_again(segments):
     assert decode_manifest(encode_manifest(segments)) == segments
     if any(segment.name for segment in segments):
-        again = manifest.parse(manifest.raw(segments), ("c", "o"))
+        again = manifest.parse(manifest.encode_raw(segments), ("c", "o"))
         assert len(again) == len(segments)
 
 
@@ -318,12 +318,12 @@ def test_stored_manifest_round_trips_and_can_be_uploaded_again(segments):
 )
 def test_any_temporary_url_parses_or_is_rejected(params):
     try:
-        ticket = tempurl.read_ticket(params)
+        ticket = tempurl.parse_params(params)
     except ValueError:
         return
     target = parse_path("/v1/a/c/o")
-    tempurl.in_force(ticket, target, now_s=0, peer="127.0.0.1")
-    assert tempurl.signed_by(ticket, "GET", target, {"account": ["k"]}) is None
+    tempurl.is_applicable(ticket, target, now_s=0, peer="127.0.0.1")
+    assert tempurl.signing_scope(ticket, "GET", target, {"account": ["k"]}) is None
 
 
 @given(TEXT)
@@ -342,7 +342,7 @@ async def pieces(data, size):
 
 
 async def unpack(data, size, form="tar"):
-    tar = tar_reader.Archive(tar_reader.inflated(pieces(data, size), form))
+    tar = tar_reader.TarReader(tar_reader.decompress(pieces(data, size), form))
     files = []
     while (entry := await tar.next()) is not None:
         files.append((entry.name, b"".join([chunk async for chunk in tar.body()])))
@@ -380,7 +380,7 @@ def test_any_bytes_parse_as_archive_or_are_rejected(data, form):
 
 
 async def read_form(data, size, boundary="b"):
-    parsed = form.Form(pieces(data, size), boundary)
+    parsed = form.FormReader(pieces(data, size), boundary)
     fields = []
     while (part := await parsed.next()) is not None:
         fields.append((part.name, b"".join([chunk async for chunk in parsed.body()])))

@@ -16,7 +16,7 @@ from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from store.record import Draft, ObjectName
 from tests.model.memory_store import MemoryStore
-from tests.support.static_authenticator import Claims, RootCredentials, StaticGate, seal
+from tests.support.static_authenticator import Claims, RootCredentials, StaticAuthenticator, seal
 
 POLICIES = (
     Policy(0, "gold", "replicated", replicas=3, is_default=True),
@@ -49,7 +49,7 @@ async def furnish(store: MemoryStore) -> None:
 
 def front() -> SwiftApi:
     store = MemoryStore(ENV.wall_us, POLICIES)
-    swift_front = SwiftApi(store, ENV, StaticGate(ENV, CREDENTIALS))
+    swift_front = SwiftApi(store, ENV, StaticAuthenticator(ENV, CREDENTIALS))
     asyncio.run(furnish(store))
     return swift_front
 
@@ -211,7 +211,7 @@ def test_no_request_sequence_causes_internal_error(calls):
 
 async def play(calls) -> None:
     store = MemoryStore(ENV.wall_us, POLICIES)
-    swift_front = SwiftApi(store, ENV, StaticGate(ENV, CREDENTIALS))
+    swift_front = SwiftApi(store, ENV, StaticAuthenticator(ENV, CREDENTIALS))
     await furnish(store)
     for method, path, query, headers, body, signed in calls:
         given_headers = {b"host": b"h", **dict(headers)}

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from core.errors import Corrupt
 from volume.block_address import DATA_BLOCKS_MAX, HOLE
-from volume.branch import Row
+from volume.branch import BranchRow
 from volume.checkpoint import (
     LeafAddress,
     Root,
@@ -20,10 +20,18 @@ from volume.checkpoint import (
     encode_root,
     pack_leaf_addresses,
 )
-from volume.entry import DATA, END, MOVE, Entry, Written, decode_footer, encode_footer
+from volume.entry import DATA, END, MOVE, Entry, EntryRun, decode_footer, encode_footer
 from volume.leaf import Leaf
 from volume.space_accounting import Ledger
-from volume.state import Checkpoint, Origin, Part, Pin, State, decode_state, encode_state
+from volume.state import (
+    Checkpoint,
+    CheckpointPart,
+    Origin,
+    Pin,
+    VolumeState,
+    decode_state,
+    encode_state,
+)
 
 branches = st.text("0123456789abcdef", min_size=16, max_size=16)
 numbers = st.integers(1, 1 << 40)
@@ -45,7 +53,7 @@ def entries(draw: Any) -> Entry:
         else:
             offset, length = HOLE, draw(st.integers(1, DATA_BLOCKS_MAX))
         source = (draw(numbers), draw(numbers)) if kind == MOVE else (0, 0)
-        runs.append(Written(block, length, offset, *source))
+        runs.append(EntryRun(block, length, offset, *source))
     return Entry(kind, *common, blocks, runs)
 
 
@@ -91,7 +99,9 @@ def test_delta_round_trips_in_order(found: list[Entry]) -> None:
         list(decode_delta(raw[:-1]))
 
 
-parts = st.builds(Part, st.text("abc", min_size=1, max_size=3), st.text("xyz", max_size=3))
+parts = st.builds(
+    CheckpointPart, st.text("abc", min_size=1, max_size=3), st.text("xyz", max_size=3)
+)
 places = st.builds(LeafAddress, parts, st.integers(0, 1 << 40), st.integers(0, 1 << 20))
 
 
@@ -132,16 +142,22 @@ pins = st.builds(
 def test_state_round_trips(
     some_pins: tuple[Pin, ...], some: tuple[Checkpoint, ...], origin: Origin | None
 ) -> None:
-    rows = (Row(1, "p", "0" * 16), Row(5, "v", "1" * 16))
-    state = State("v", 1, 2, 3, "gold", rows, some, pins=some_pins, origin=origin)
+    rows = (BranchRow(1, "p", "0" * 16), BranchRow(5, "v", "1" * 16))
+    state = VolumeState("v", 1, 2, 3, "gold", rows, some, pins=some_pins, origin=origin)
     assert decode_state(encode_state(state)) == state
 
 
 @pytest.mark.parametrize(
-    "rows", [(), (Row(1, "other", "b"),), (Row(3, "v", "b"), Row(2, "v", "c")), (Row(0, "v", "b"),)]
+    "rows",
+    [
+        (),
+        (BranchRow(1, "other", "b"),),
+        (BranchRow(3, "v", "b"), BranchRow(2, "v", "c")),
+        (BranchRow(0, "v", "b"),),
+    ],
 )
-def test_inconsistent_state_is_rejected(rows: tuple[Row, ...]) -> None:
+def test_inconsistent_state_is_rejected(rows: tuple[BranchRow, ...]) -> None:
     """The branches are out of order, or none belongs to the volume."""
-    state = State("v", 1, 2, 3, "gold", rows, (Checkpoint(0, 0),))
+    state = VolumeState("v", 1, 2, 3, "gold", rows, (Checkpoint(0, 0),))
     with pytest.raises(Corrupt):
         decode_state(encode_state(state))

@@ -9,11 +9,11 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from volume.batch import ZERO_RUN_BLOCKS, Batch, cut_zeros, overlay
+from volume.batch import ZERO_RUN_BLOCKS, Batch, overlay, split_zero_runs
 from volume.block_address import HOLE, NEVER, address_of, holds_data
-from volume.branch import BranchTable, Row
+from volume.branch import BranchRow, BranchTable
 from volume.contract import BLOCK_BYTES
-from volume.entry import DATA, MOVE, Entry, Written
+from volume.entry import DATA, MOVE, Entry, EntryRun
 from volume.extent_map import ExtentMap
 from volume.leaf import Leaf
 from volume.log_state import Progress
@@ -79,7 +79,7 @@ def test_extent_map_matches_list_model(work: list[tuple[int, int, int]], compact
     for address in model:
         if holds_data(address):
             counts[address >> 10] = counts.get(address >> 10, 0) + 1
-    assert extents.live() == counts
+    assert extents.live_counts() == counts
     for leaf in extents.leaves.values():
         again = Leaf.decode(LEAF, leaf.encode())
         assert again.addresses(0, LEAF).tolist() == leaf.addresses(0, LEAF).tolist()
@@ -191,11 +191,11 @@ def test_ledger_counts_match_map_references(
         move = data.draw(st.booleans())
         for block, length in pieces:
             source = int(progress.map.address(block)) if move else 0
-            written.append(Written(block, length, offset, source, 1))
+            written.append(EntryRun(block, length, offset, source, 1))
             offset += length
         entry = Entry(MOVE if move else DATA, "0" * 16, number, number, 0, offset, written)
         progress.apply(entry)
-        ledger, live = progress.ledger, progress.map.live()
+        ledger, live = progress.ledger, progress.map.live_counts()
         assert ledger.live_blocks == sum(live.values())
         assert ledger.dead_since.keys() == {
             sequence for sequence in range(1, number + 1) if sequence not in live
@@ -228,8 +228,8 @@ def test_objects_needed_by_retained_position_are_not_removable(
     ledger = Ledger(1)
     for number in sorted(lives):
         ledger.add_entry(number, 1, moved=False)
-        ledger.gained(number, 1)
-        ledger.lost({number: 1}, number + lives[number])
+        ledger.add_live(number, 1)
+        ledger.remove_live({number: 1}, number + lives[number])
     retained = [RetainedPosition(position, max(0, position - behind)) for position, behind in pins]
     for number in ledger.removable(retained, limit):
         death = number + lives[number]
@@ -244,14 +244,14 @@ def test_a_branch_table_finds_the_row_of_an_entry(gaps: list[int], sequence: int
     """Bisection gives the same result as a linear search."""
     first, rows = 1, []
     for number, gap in enumerate(gaps):
-        rows.append(Row(first, "v", f"{number:016x}"))
+        rows.append(BranchRow(first, "v", f"{number:016x}"))
         first += gap
     table = BranchTable(rows)
     slow = [row for row in rows if row.first <= sequence][-1]
     assert table.row(sequence) == slow
     following = [row.first for row in rows if row.first > sequence]
     assert table.end_of(sequence) == (following[0] - 1 if following else None)
-    fork = Row(sequence + 1, "clone", "f" * 16)
+    fork = BranchRow(sequence + 1, "clone", "f" * 16)
     forked = BranchTable([*table.until(sequence), fork])
     assert forked.row(sequence) == slow
     assert forked.row(sequence + 5) == fork
@@ -271,7 +271,7 @@ def test_only_zero_stretches_are_cut_out(block: int, kinds: list[bool]) -> None:
     Zero pieces are aligned, long enough and really zero.
     """
     data = b"".join((b"\0" if zero else b"\1") * BLOCK_BYTES for zero in kinds)
-    stretches = cut_zeros(block, memoryview(data))
+    stretches = split_zero_runs(block, memoryview(data))
     at = block
     for low, count, zero in stretches:
         assert low == at

@@ -32,14 +32,14 @@ from tests.support.compute_harness import ComputeHarness
 from tests.support.identity_harness import IdentityHarness
 from tests.support.image_harness import ImageHarness
 from tests.support.network_harness import NetworkHarness
-from tests.support.operate_harness import OperateSite
+from tests.support.operate_harness import OperateHarness
 from tests.support.orchestration_harness import OrchestrationHarness
 from tests.support.running_cloud import RunningCloud
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 
 ROWS = Path(__file__).parents[1] / "access"
 SITES = {
-    "alarming": MeterSite,
+    "alarming": TelemetryHarness,
     "compute": ComputeHarness,
     "identity": IdentityHarness,
     "image": ImageHarness,
@@ -118,7 +118,7 @@ def test_every_mutating_operation_has_a_row(tmp_path: Path) -> None:
         if service == "compute":
             tables["placement"] = RouteTable(placement_routes(site.service))
         site.close()
-    operators = OperateSite(tmp_path)
+    operators = OperateHarness(tmp_path)
     tables["operate"] = operators.app.table
     operators.cluster.close()
     listed = defaultdict(set)
@@ -132,7 +132,9 @@ def test_every_mutating_operation_has_a_row(tmp_path: Path) -> None:
         listed[row.service].add((row.method, route.path, action))
     for service, table in tables.items():
         assert listed[service] == changing(table)
-    levels = enumerate((swift_app.ACCOUNT, swift_app.CONTAINER, swift_app.OBJECT), 1)
+    levels = enumerate(
+        (swift_app.ACCOUNT_HANDLERS, swift_app.CONTAINER_HANDLERS, swift_app.OBJECT_HANDLERS), 1
+    )
     swift = {(method, depth) for depth, table in levels for method in table}
     assert listed["object"] == {operation for operation in swift if operation[0] not in READING}
 

@@ -15,7 +15,7 @@ from authd import settings
 from authd.identity.password import WORKERS, Hasher
 from authd.login.fair_queue import WAITING_MAX, FairQueue
 from authd.login.known_addresses import KnownAddresses, LoginSource, login_source_of
-from authd.login.passcodes import TRIES, WAIT_US
+from authd.login.passcodes import FAILURES_BEFORE_WAIT, WAIT_US
 from authd.login.totp import STEP_S, passcode
 from core.api.fault import Fault
 from core.real import RealEnv
@@ -74,7 +74,7 @@ def test_passcode_alone_does_not_authenticate(site: IdentityHarness) -> None:
     alone = Careful(site, "alone", {**RULES, "multi_factor_auth_rules": [["totp"]]})
     assert alone.enter(alone.code()).status == 201
     site.env.advance(STEP_S)
-    for _ in range(TRIES):
+    for _ in range(FAILURES_BEFORE_WAIT):
         assert alone.enter(alone.wrong()).status == 401
     assert alone.enter(alone.code()).status == 401
 
@@ -90,10 +90,10 @@ def test_second_factor_attempts_are_limited(site: IdentityHarness, way: str) -> 
         receipt = site.login("careful", "pw").headers["openstack-auth-receipt"]
         return user.enter(code, receipt=receipt).status
 
-    for _ in range(TRIES - 1):
+    for _ in range(FAILURES_BEFORE_WAIT - 1):
         assert enter(user.wrong()) == 401
     assert enter(user.code()) == 201
-    for _ in range(TRIES):
+    for _ in range(FAILURES_BEFORE_WAIT):
         assert enter(user.wrong()) == 401
     site.env.advance(STEP_S)
     assert enter(user.code()) == 401
@@ -108,7 +108,7 @@ def test_second_factor_attempts_are_limited(site: IdentityHarness, way: str) -> 
 def test_attacker_without_password_cannot_lock_second_factor(site: IdentityHarness) -> None:
     """Passcodes sent without the password are not checked and do not count."""
     user, other = Careful(site), site.login("demo", "demo-secret").headers["x-subject-token"]
-    for _ in range(3 * TRIES):
+    for _ in range(3 * FAILURES_BEFORE_WAIT):
         assert user.enter(user.wrong()).status == 401
         identity = {
             "methods": ["token", "totp"],
@@ -126,7 +126,7 @@ def test_passcode_cannot_be_replayed_after_restart(site: IdentityHarness, tmp_pa
     assert user.enter(code, "password").status == 201
     again = IdentityHarness(tmp_path)
     user.site = again
-    for _ in range(2 * TRIES):
+    for _ in range(2 * FAILURES_BEFORE_WAIT):
         assert user.enter(code, "password").status == 401
     again.env.advance(STEP_S)
     assert user.enter(user.code(), "password").status == 201

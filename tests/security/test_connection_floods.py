@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from blockd.nbd.server import WAITING_MAX, NbdServer, tls_of
+from blockd.nbd.server import HANDSHAKES_MAX, NbdServer, tls_settings
 from core import limits
 from core.http.admission import PAUSE_S, Admission, origin_of
 from core.http.listener import Listener
@@ -350,15 +350,15 @@ def test_stalled_nbd_handshakes_do_not_lock_out_hosts(tmp_path: Path) -> None:
 
     async def work() -> None:
         server = NbdServer(tmp_path)
-        port = await server.listen("127.0.0.1", 0, tls_of(None))
+        port = await server.listen("127.0.0.1", 0, tls_settings(None))
         connections = [
-            await connect_and_send(port, b"", "127.0.0.2") for _ in range(2 * WAITING_MAX)
+            await connect_and_send(port, b"", "127.0.0.2") for _ in range(2 * HANDSHAKES_MAX)
         ]
         for source in ("127.0.0.3", "127.0.0.2"):
             reader, writer = await connect_and_send(port, b"", source)
             assert await reader.readexactly(8) == b"NBDMAGIC"
             connections.append((reader, writer))
-        assert len(server.waiting) <= WAITING_MAX
+        assert len(server.handshakes) <= HANDSHAKES_MAX
         for _, stream in connections:
             stream.close()
         await server.close()

@@ -54,7 +54,7 @@ def test_failed_action_leaves_no_resources_behind(
         for key, fields in body.items()
     }
     before = everything(site)
-    site.refuse_jobs()
+    site.fail_job_inserts()
     assert site.call("POST", f"/servers/{server}/{path}", body, version="2.79").status == 500
-    site.accept_jobs()
+    site.allow_job_inserts()
     assert everything(site) == before

@@ -24,7 +24,7 @@ from computed.db import servers
 from core.api.fault import Fault
 from core.auth.revocation import AUDIT, USER
 from core.sql import rows
-from core.sql.fair_lock import ASKER, FairLock
+from core.sql.fair_lock import REQUESTER, FairLock
 from core.sql.rows import Row
 from imaged import limits
 from imaged.db.images import TABLE
@@ -497,7 +497,7 @@ def test_write_lock_is_shared_fairly_between_projects() -> None:
         lock, order = FairLock(), list[str]()
 
         async def change(project: str) -> None:
-            ASKER.set(project)
+            REQUESTER.set(project)
             async with lock:
                 order.append(project)
                 await asyncio.sleep(0)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from computed.agent.libvirt_driver import LOG_BYTES, last_bytes
-from computed.agent.libvirtd import LOG_BYTES_MAX, LOGS_OLD, Libvirtd, old_logs
+from computed.agent.libvirtd import LOG_BACKUPS, LOG_BYTES_MAX, Libvirtd, rotated_logs
 from computed.contract import Domain
 from core.real import RealEnv
 from networkd.agent.dnsmasq import LOG_BYTES_MAX as DNSMASQ_LOG_BYTES_MAX
@@ -25,12 +25,12 @@ NOISE = bytes.fromhex("fa31c08ed8baf803fcbe007cb90040f36eebf6").ljust(510, b"A")
 def test_console_log_spans_rotated_files(tmp_path: Path) -> None:
     """The last bytes come from both files, in order."""
     path = str(tmp_path / "log")
-    assert last_bytes([*old_logs(path), path], 10) == b""
+    assert last_bytes([*rotated_logs(path), path], 10) == b""
     Path(path).write_bytes(b"789")
-    assert last_bytes([*old_logs(path), path], 10) == b"789"
+    assert last_bytes([*rotated_logs(path), path], 10) == b"789"
     Path(f"{path}.0").write_bytes(b"0123456")
-    assert last_bytes([*old_logs(path), path], 10) == b"0123456789"
-    assert last_bytes([*old_logs(path), path], 5) == b"56789"
+    assert last_bytes([*rotated_logs(path), path], 10) == b"0123456789"
+    assert last_bytes([*rotated_logs(path), path], 5) == b"56789"
 
 
 def test_dnsmasq_logs_are_bounded(tmp_path: Path) -> None:
@@ -102,7 +102,7 @@ def test_guest_that_writes_forever_does_not_fill_disk(tmp_path: Path) -> None:
             written = list(log.parent.glob(f"{SERVER}.log*"))
             assert (
                 sum(log_file.stat().st_size for log_file in written)
-                <= (1 + LOGS_OLD) * LOG_BYTES_MAX
+                <= (1 + LOG_BACKUPS) * LOG_BYTES_MAX
             )
             await hypervisor.destroy(SERVER)
             assert not list(log.parent.glob(f"{SERVER}.log*"))

@@ -163,7 +163,7 @@ def test_proxy_may_be_configured_without_a_scheme(monkeypatch: pytest.MonkeyPatc
         async with saying([OK + b"Content-Length: 2\r\n\r\nok"]) as host:
             monkeypatch.setenv("http_proxy", host)
             monkeypatch.setenv("no_proxy", "")
-            client = ExternalClient("http://provider.invalid", by_proxy=True)
+            client = ExternalClient("http://provider.invalid", use_proxy=True)
             return (await client.call("GET", "/", headers={})).body
 
     assert uvloop.run(work()) == b"ok"

@@ -14,30 +14,30 @@ from meterd.collection.pollsters import Pollsters
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.collection.settings import SettingsFile
 from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 
 SUM = "(aggregate max (metric volume.size mean))"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[MeterSite]:
-    with contextlib.closing(MeterSite(tmp_path)) as harness:
+def site(tmp_path: Path) -> Iterator[TelemetryHarness]:
+    with contextlib.closing(TelemetryHarness(tmp_path)) as harness:
         yield harness
 
 
-def volumes(site: MeterSite, caller: str, path: str, body: Any, method: str = "POST") -> Any:
+def volumes(site: TelemetryHarness, caller: str, path: str, body: Any, method: str = "POST") -> Any:
     reply = site.call(method, path, body, who=caller, prefix=f"/volume/v3/{PROJECTS[caller]}")
     assert reply.status < 300, reply
     site.run_until_idle()
     return reply.body
 
 
-def look(site: MeterSite) -> None:
+def look(site: TelemetryHarness) -> None:
     site.env.advance(600)
     site.run(Pollsters(site.meterd).poll())
 
 
-def visible_data(site: MeterSite, caller: str) -> dict[str, set[Any]]:
+def visible_data(site: TelemetryHarness, caller: str) -> dict[str, set[Any]]:
     """Return the volume sizes and names that a caller sees through each API."""
     query = "/api/v1/query?query=ceilometer_volume_size[1d]"
     series = site.call("GET", query, prefix="/prometheus", who=caller).body["data"]["result"]
@@ -63,7 +63,7 @@ def visible_data(site: MeterSite, caller: str) -> dict[str, set[Any]]:
     return results
 
 
-def test_transferred_volume_history_stays_with_former_owner(site: MeterSite) -> None:
+def test_transferred_volume_history_stays_with_former_owner(site: TelemetryHarness) -> None:
     created = volumes(site, "demo", "/volumes", {"volume": {"size": 1, "name": "secret"}})
     name = created["volume"]["id"]
     look(site)
@@ -89,7 +89,7 @@ def test_transferred_volume_history_stays_with_former_owner(site: MeterSite) -> 
     assert site.metric("GET", f"/v1/resource/volume/{name}").status == 403
 
 
-def test_owner_of_cloud_resource_cannot_be_changed_via_metric_api(site: MeterSite) -> None:
+def test_owner_of_cloud_resource_cannot_be_changed_via_metric_api(site: TelemetryHarness) -> None:
     name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
     look(site)
     update = {"project_id": PROJECTS["other"]}
@@ -97,7 +97,7 @@ def test_owner_of_cloud_resource_cannot_be_changed_via_metric_api(site: MeterSit
 
 
 def test_reassigned_resource_hides_new_measures_and_old_history(
-    site: MeterSite,
+    site: TelemetryHarness,
 ) -> None:
     """An administrator creates a resource and then assigns it to another project."""
     metrics = {"volume.size": {"archive_policy_name": "high"}}
@@ -114,7 +114,7 @@ def test_reassigned_resource_hides_new_measures_and_old_history(
         assert len(site.metric("GET", f"{path}/history", who=caller).body) == count
 
 
-def test_image_with_id_of_foreign_volume_does_not_hijack_metrics(site: MeterSite) -> None:
+def test_image_with_id_of_foreign_volume_does_not_hijack_metrics(site: TelemetryHarness) -> None:
     name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
     look(site)
     formats = {"name": "", "container_format": "bare", "disk_format": "raw"}
@@ -125,7 +125,7 @@ def test_image_with_id_of_foreign_volume_does_not_hijack_metrics(site: MeterSite
     assert site.measures(f"volume/{name}/metric/volume.size") == [1]
 
 
-def create_foreign_image(site: MeterSite, name: str) -> None:
+def create_foreign_image(site: TelemetryHarness, name: str) -> None:
     """Create an image with this ID in another project."""
     image = {"id": name, "disk_format": "raw", "container_format": "bare"}
     call = partial(site.call, who="other", prefix="/image/v2")
@@ -136,7 +136,7 @@ def create_foreign_image(site: MeterSite, name: str) -> None:
     assert sent.status == 204
 
 
-def test_image_with_id_of_custom_resource_does_not_hijack_it(site: MeterSite) -> None:
+def test_image_with_id_of_custom_resource_does_not_hijack_it(site: TelemetryHarness) -> None:
     """The resource keeps its metrics."""
     body = {"id": "shop", "metrics": {"orders": {"archive_policy_name": "high"}}}
     created = site.metric("POST", "/v1/resource/generic", body).body
@@ -145,7 +145,7 @@ def test_image_with_id_of_custom_resource_does_not_hijack_it(site: MeterSite) ->
     assert site.metric("GET", f"/v1/resource/generic/{created['id']}").body == created
 
 
-def test_image_with_id_of_deleted_volume_does_not_hijack_it(site: MeterSite) -> None:
+def test_image_with_id_of_deleted_volume_does_not_hijack_it(site: TelemetryHarness) -> None:
     """The volume's resource has ended, and its history stays with its owner."""
     name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
     look(site)

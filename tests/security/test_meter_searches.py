@@ -11,18 +11,18 @@ from typing import Any
 import pytest
 
 from core.errors import Unavailable
-from core.sql.fair_lock import ASKER
-from meterd.query_runner import Searches
-from tests.support.telemetry_harness import MeterSite
+from core.sql.fair_lock import REQUESTER
+from meterd.query_runner import SearchLimiter
+from tests.support.telemetry_harness import TelemetryHarness
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
-    with contextlib.closing(MeterSite(tmp_path_factory.mktemp("searches"))) as harness:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
+    with contextlib.closing(TelemetryHarness(tmp_path_factory.mktemp("searches"))) as harness:
         yield harness
 
 
-def doors(site: MeterSite, tree: Any) -> list[int]:
+def doors(site: TelemetryHarness, tree: Any) -> list[int]:
     """Return the status that each resource search endpoint gives for a filter."""
     body = {"resource_type": "volume", "search": tree, "operations": "(metric a mean)"}
     return [
@@ -40,28 +40,28 @@ def nested(levels: int, leaf: Any) -> Any:
     return tree
 
 
-def test_number_of_like_patterns_is_limited(site: MeterSite) -> None:
+def test_number_of_like_patterns_is_limited(site: TelemetryHarness) -> None:
     like = {"like": {"display_name": "%a%"}}
     assert doors(site, {"or": [like] * 20}) == [200, 200, 200, 404]
     assert doors(site, {"or": [like] * 21}) == [400] * 4
 
 
-def test_search_depth_is_limited(site: MeterSite) -> None:
+def test_search_depth_is_limited(site: TelemetryHarness) -> None:
     same = {"!=": {"display_name": "a"}}
     assert doors(site, nested(19, same)) == [200, 200, 200, 404]
     assert doors(site, nested(21, same)) == [400] * 4
 
 
-def test_project_waits_only_for_its_own_searches(site: MeterSite) -> None:
-    searches = Searches()
+def test_project_waits_only_for_its_own_searches(site: TelemetryHarness) -> None:
+    searches = SearchLimiter()
 
     async def search(project: str) -> None:
-        ASKER.set(project)
+        REQUESTER.set(project)
         async with searches.read(site.database):
             pass
 
     async def work() -> None:
-        ASKER.set("greedy")
+        REQUESTER.set("greedy")
         async with searches.read(site.database):
             await asyncio.create_task(search("modest"))
             searches.timeout_s = 0
@@ -72,11 +72,11 @@ def test_project_waits_only_for_its_own_searches(site: MeterSite) -> None:
 
 
 @pytest.mark.parametrize(("levels", "status"), [(20, 200), (21, 400), (48, 400)])
-def test_alarm_filter_depth_is_limited(site: MeterSite, levels: int, status: int) -> None:
+def test_alarm_filter_depth_is_limited(site: TelemetryHarness, levels: int, status: int) -> None:
     body = {"filter": json.dumps(nested(levels, {"=": {"severity": "low"}}))}
     assert site.alarming("POST", "/v2/query/alarms", body).status == status
 
 
-def test_number_of_alarm_list_conditions_is_limited(site: MeterSite) -> None:
+def test_number_of_alarm_list_conditions_is_limited(site: TelemetryHarness) -> None:
     query = "&".join(["q.field=name&q.value=a"] * 101)
     assert site.alarming("GET", f"/v2/alarms?{query}").status == 400

@@ -14,7 +14,7 @@ import pytest
 
 from meterd.metrics.app import routes_of
 from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 
 MEASURES = [{"timestamp": "now", "value": 1}]
 LOW = {"archive_policy_name": "low"}
@@ -55,12 +55,12 @@ ROWS: dict[tuple[str, str], Any] = {
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
-    with contextlib.closing(MeterSite(tmp_path_factory.mktemp("metric"))) as harness:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
+    with contextlib.closing(TelemetryHarness(tmp_path_factory.mktemp("metric"))) as harness:
         yield harness
 
 
-def test_every_mutating_operation_has_a_row(site: MeterSite) -> None:
+def test_every_mutating_operation_has_a_row(site: TelemetryHarness) -> None:
     changing = {
         (route.method, route.path)
         for route in routes_of(site.meterd)
@@ -71,7 +71,7 @@ def test_every_mutating_operation_has_a_row(site: MeterSite) -> None:
     }
 
 
-def test_readers_and_other_projects_cannot_change_resources(site: MeterSite) -> None:
+def test_readers_and_other_projects_cannot_change_resources(site: TelemetryHarness) -> None:
     created = site.metric("POST", "/v1/resource/generic", {"id": "thing", "metrics": {"load": LOW}})
     names = {"{metric_id}": created.body["metrics"]["load"], "{id}": created.body["id"]}
     names |= {"{type}": "generic", "{name}": "load", "{host}": "host1"}
@@ -95,7 +95,7 @@ def test_readers_and_other_projects_cannot_change_resources(site: MeterSite) -> 
     assert site.metric("DELETE", "/v1/resource/generic", query, who=READER).status == 403
 
 
-def test_reader_cannot_create_resources(site: MeterSite) -> None:
+def test_reader_cannot_create_resources(site: TelemetryHarness) -> None:
     for (method, path), body in CREATES.items():
         where = path.replace("{type}", "generic")
         assert site.metric(method, where, body, who=READER).status == 403

@@ -17,7 +17,7 @@ from proxy.caller import caller_of
 from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
-from tests.support.static_authenticator import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 
 CREDENTIALS = RootCredentials("A", "S", "admin", "key", "AUTH_admin", b"k" * 32)
 FAR = 2**33
@@ -43,7 +43,7 @@ class Cloud:
     def __init__(self) -> None:
         env = RealEnv()
         policy = Policy(0, "gold", "replicated", replicas=3, is_default=True)
-        self.gate = StaticGate(env, CREDENTIALS)
+        self.gate = StaticAuthenticator(env, CREDENTIALS)
         self.front = SwiftApi(MemoryStore(env.wall_us, (policy,)), env, self.gate)
 
     def add_caller(self, token: str, verified: Verified, *rules: tuple[str, str]) -> None:

@@ -25,7 +25,7 @@ from core.rpc import frame as framing
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, Link, ServerConnection
 from core.rpc.membership import Membership, decode_signed, encode_signed
-from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, ROSTER, Trust
+from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, MEMBERSHIP_FILE, Trust
 from noded import certificate_authority, join_client, primary, wire
 from noded.gossip import Gossip, call_node
 from noded.join_token import decode_token
@@ -98,7 +98,7 @@ def test_nodes_of_one_cluster_communicate_over_tls_1_3(pair: Pair, run) -> None:
         async with pair.serve() as server, pair.link(pair.beta) as link:
             assert await link.wait_up(5)
             for size in (0, 1, 100_000, 5_000_000):
-                reply = await link.ask(7, 3, b"head", bytes(size))
+                reply = await link.request(7, 3, b"head", bytes(size))
                 assert (reply.status, reply.head, bytes(reply.body)) == (0, b"head", bytes(size))
             (connection,) = server.connections
             assert connection.peer == "beta"
@@ -138,7 +138,7 @@ def test_removed_node_is_disconnected_and_cannot_reconnect(pair: Pair, run) -> N
             assert await link.wait_up(5)
             primary.remove(pair.alpha, "beta", lost=True)
             server.drop_removed()
-            assert (await link.ask(1, 0, b"")).status != 0
+            assert (await link.request(1, 0, b"")).status != 0
             assert not await link.wait_up(0.5)
 
     run(work())
@@ -331,20 +331,23 @@ def test_gossip_delivers_membership_list_and_ring(pair: Pair) -> None:
         announced: list[Epoch] = []
         async with noded(pair.alpha):
             spread = Gossip(RealEnv(), pair.beta, trust, announced.append)
-            assert trust.roster().member("gamma") is None
+            assert trust.membership().member("gamma") is None
             changes = build_all(store.draft(), store.current())
             for change in changes:
                 store.write(change.epoch)
             for _ in range(100):
                 await spread.poll_once()
-                if trust.roster().member("gamma") and RingStore(pair.beta.ring).numbers()[-1] > 1:
+                if (
+                    trust.membership().member("gamma")
+                    and RingStore(pair.beta.ring).numbers()[-1] > 1
+                ):
                     break
                 await asyncio.sleep(0.02)
             newest = RingStore(pair.beta.ring).current()
             assert newest is not None
             assert newest.number == changes[-1].epoch.number
             assert [epoch.number for epoch in announced] == [newest.number]
-            assert trust.roster() == primary.membership_of(pair.alpha)
+            assert trust.membership() == primary.membership_of(pair.alpha)
             spread.close()
             await asyncio.sleep(0.01)
 
@@ -384,8 +387,10 @@ def test_node_at_primary_address_cannot_impersonate_primary(pair: Pair, tmp_path
     for directory in (pair.alpha.keys, pair.alpha.object_keys):
         keyring.create(directory, env)
     for node in (pair.beta, gamma):
-        SharedKeys(node).merge(SharedKeys(pair.alpha).read(), is_keeper=False)
-    (pair.beta.identity / ROSTER).write_bytes((gamma.identity / ROSTER).read_bytes())
+        SharedKeys(node).merge(SharedKeys(pair.alpha).read(), is_primary=False)
+    (pair.beta.identity / MEMBERSHIP_FILE).write_bytes(
+        (gamma.identity / MEMBERSHIP_FILE).read_bytes()
+    )
     primary.remove(pair.alpha, "beta", lost=True)
     keyring.rotate(pair.beta.keys, env, 1)
     config = msgspec.structs.replace(pair.beta.config(), cluster_listen=f"127.0.0.1:{pair.port}")
@@ -408,7 +413,7 @@ def test_node_with_restored_membership_list_gets_newer_one(pair: Pair) -> None:
 
     Only the primary node's signature makes the list valid.
     """
-    path = pair.alpha.identity / ROSTER
+    path = pair.alpha.identity / MEMBERSHIP_FILE
     newest = path.read_bytes()
     signed = decode_signed(newest)
     alone = signed.roster.without("beta")

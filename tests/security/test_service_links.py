@@ -10,10 +10,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from computed.agent.fake_hypervisor import GREETING, FakeHypervisor
+from computed.agent.fake_hypervisor import VNC_GREETING, FakeHypervisor
 from computed.agent.rpc import AgentRpc, listen
-from computed.contract import SCREEN, Capacity, Domain
-from computed.hostsync.agent_client import HostDaemons
+from computed.contract import VNC, Capacity, Domain
+from computed.hostsync.agent_client import AgentClient
 from core import limits
 from core.auth.service_token import ServiceIdentity
 from core.errors import NotFound
@@ -68,8 +68,8 @@ def test_node_identity_comes_from_its_certificate(tmp_path: Path) -> None:
                 assert (reply.status, reply.headers) == (200, {"x-path": "/compute/host/x"})
                 assert len(reply.body) == 2_000_000
             head = wire.encode(wire.CallHead("GET", "/", (), "", "alpha"))
-            assert (await far._link.ask(wire.CALL, 0, head)).status == wire.OK
-            assert (await far._link.ask(wire.CALL, 0, b"nonsense")).status == wire.BAD
+            assert (await far._link.request(wire.CALL, 0, head)).status == wire.OK
+            assert (await far._link.request(wire.CALL, 0, b"nonsense")).status == wire.BAD
             near.close()
             far.close()
             await asyncio.sleep(0)
@@ -102,11 +102,11 @@ def test_responses_larger_than_a_frame_are_delivered(tmp_path: Path) -> None:
                 reply = await link.call("GET", "/network/host/x", timeout_s=60)
                 assert reply.headers == {"x-kind": "state"}
                 assert reply.body == long
-            first = await near._link.ask(wire.CALL, 0, wire.encode(wire.CallHead("GET", "/")))
+            first = await near._link.request(wire.CALL, 0, wire.encode(wire.CallHead("GET", "/")))
             rest = msgspec.msgpack.decode(first.head, type=wire.ReplyHead).rest
             rest_request = wire.encode(wire.CallHead("", "", rest=rest))
-            assert (await far._link.ask(wire.CALL, 0, rest_request)).status == wire.FAILED
-            assert (await near._link.ask(wire.CALL, 0, rest_request)).status == wire.OK
+            assert (await far._link.request(wire.CALL, 0, rest_request)).status == wire.FAILED
+            assert (await near._link.request(wire.CALL, 0, rest_request)).status == wire.OK
             near.close()
             far.close()
             await asyncio.sleep(0)
@@ -147,7 +147,7 @@ def test_agent_requests_go_over_links(tmp_path: Path) -> None:
             node.run.mkdir(exist_ok=True)
             name = node.config().node
             servers.append(await listen(env, node, [name], AgentRpc(env, lambda _: fake)))
-        agents = HostDaemons(env, pair.alpha)
+        agents = AgentClient(env, pair.alpha)
         async with noded(pair.beta):
             for host in ("alpha", "beta"):
                 assert b"fake machine one" in await agents.log(host, SERVER)
@@ -160,8 +160,8 @@ def test_agent_requests_go_over_links(tmp_path: Path) -> None:
                 assert await agents.thaw(host, SERVER, "lease")
                 with pytest.raises(NotFound):
                     await agents.log(host, "another")
-                async with agents.console(host, SERVER, SCREEN) as line:
-                    assert await line.read() == GREETING
+                async with agents.console(host, SERVER, VNC) as line:
+                    assert await line.read() == VNC_GREETING
                     await line.write(b"RFB 003.008\n")
                     assert fake.machines[SERVER].consoles[-1].recv(100) == b"RFB 003.008\n"
                     fake.machines[SERVER].consoles[-1].close()
@@ -185,7 +185,7 @@ def test_agent_rejects_other_calls(tmp_path: Path) -> None:
         link = ServiceLink(env, pair.alpha.host_socket("alpha"), key, host="alpha")
         assert (await link.call("GET", f"/destroy/{SERVER}")).status == 404
         assert (await link.call("POST", f"/password/{SERVER}", b"[]")).status == 400
-        frame = await link._link.ask(wire.CALL, 0, wire.encode(wire.CallHead("GET", "/")))
+        frame = await link._link.request(wire.CALL, 0, wire.encode(wire.CallHead("GET", "/")))
         assert frame.status == wire.BAD
         link.close()
         server.close()

@@ -19,16 +19,16 @@ import pytest
 import sqlalchemy as sa
 
 from core.auth.access_rules import AccessRule, pattern_of, permits
-from core.cooperative_yield import in_turns
+from core.cooperative_yield import iterate_cooperatively
 from core.jobs.queue import Job, JobQueue, Requester, job_table
 from core.real import RealEnv
-from core.sql.fair_lock import ASKER
+from core.sql.fair_lock import REQUESTER
 from imaged.formats.vmdk import descriptor_problems
 from imaged.worker import CONCURRENT_JOBS
 from proxy.s3.errors import S3Error
-from proxy.s3.form import Form, boundary_of
-from proxy.swift.tar_reader import Archive, inflated
-from tests.support.databases import opened
+from proxy.s3.form import FormParser, boundary_of
+from proxy.swift.tar_reader import TarReader, decompress
+from tests.support.databases import open_database
 from tests.support.image_harness import ImageHarness
 
 HOUR_US = 3_600_000_000
@@ -86,7 +86,7 @@ def test_form_parsing_is_fast_on_hostile_input(text: str) -> None:
     head = '\r\n--x\r\nContent-Disposition: form-data; name="%x"%s\r\n\r\n'
     for more, count in ((f"; {text[:7900]}", 30), ("", 4000)):
         with pytest.raises(S3Error):
-            Form(b"x").feed("".join(head % (n, more) for n in range(count)).encode())
+            FormParser(b"x").feed("".join(head % (n, more) for n in range(count)).encode())
     assert time.process_time() - began < 1
 
 
@@ -110,7 +110,7 @@ def test_decompression_bomb_yields_to_other_tasks() -> None:
                 count += 1
 
         other = asyncio.create_task(others())
-        tar = Archive(inflated(pieces(), "tar.bz2"))
+        tar = TarReader(decompress(pieces(), "tar.bz2"))
         assert await tar.next() is not None
         assert sum([len(chunk) async for chunk in tar.body()]) == info.size
         other.cancel()
@@ -125,8 +125,8 @@ def test_long_work_is_shared_fairly_between_projects() -> None:
     slices = Counter[str]()
 
     async def search(project: str, count: int) -> None:
-        ASKER.set(project)
-        async for _ in in_turns(range(count), 1):
+        REQUESTER.set(project)
+        async for _ in iterate_cooperatively(range(count), 1):
             slices[project] += 1
 
     async def work() -> None:
@@ -150,7 +150,7 @@ def test_compute_threads_are_shared_fairly_between_projects() -> None:
         env, gate = RealEnv(2), threading.Event()
 
         async def compute(project: str) -> None:
-            ASKER.set(project)
+            REQUESTER.set(project)
             await env.offload(gate.wait)
             await env.offload(lambda: done.append(project))
 
@@ -170,7 +170,7 @@ def test_one_projects_jobs_leave_worker_slots_for_others(tmp_path: Path) -> None
     """A project with endless stuck jobs holds at most half of the slots."""
     metadata = sa.MetaData()
     queue = JobQueue(job_table("work", metadata))
-    database = opened(tmp_path)
+    database = open_database(tmp_path)
 
     async def work() -> list[list[str]]:
         async with database.write() as db:
@@ -211,7 +211,7 @@ def test_stalled_imports_do_not_block_other_tenants(images: ImageHarness) -> Non
         for _ in range(CONCURRENT_JOBS):
             await fetch("member", "dawdle")
         other_image_id = await fetch("member@other", "good")
-        running = asyncio.create_task(images.runner.run_for_ever())
+        running = asyncio.create_task(images.runner.run_forever())
         async with asyncio.timeout(20):
             while True:
                 response = await images.acall("GET", f"/v2/images/{other_image_id}", who="admin")

@@ -24,7 +24,7 @@ def _small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lower the limits, so that a small history gives many segments and low free space."""
     monkeypatch.setattr(limits, "SEGMENT_BYTES", 96 * KIB)
     monkeypatch.setattr(compact, "LOW_BYTES", 1 << 40)
-    monkeypatch.setattr(compact, "CLOSE_BYTES", 16 * KIB)
+    monkeypatch.setattr(compact, "SEAL_BYTES", 16 * KIB)
     monkeypatch.setattr(compact, "DEAD_BYTES_MIN", 512)
     monkeypatch.setattr(hole_punch, "DEAD_BYTES_MIN", 256)
     monkeypatch.setattr(hole_punch, "HOLE_BYTES_MIN", 64)

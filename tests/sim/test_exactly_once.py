@@ -18,7 +18,7 @@ from core.limits import STRIPE_BYTES
 from store import envelope
 from store.cluster import Replicas
 from store.record import Draft
-from store.register_types import NewRecord, Register, Stored
+from store.register_types import NewRecord, Register, StoredRecord
 from store.round import Round
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
@@ -67,7 +67,7 @@ async def a_late_try_after_a_discard(cloud: Cloud) -> bytes | None:
     request = await registers.new_request(register)
     new = NewRecord(b"\xa1v")
 
-    def write(current: Stored) -> NewRecord:
+    def write(current: StoredRecord) -> NewRecord:
         del current
         return new
 
@@ -102,14 +102,14 @@ async def two_reads_of_half_a_write(cloud: Cloud) -> bytes | None:
     await registers.mutate(register, lambda _: NewRecord(b"\xa3old"))
     replicas = links.index_replicas(register.range_id)
     first, _, last = [target.device for target in replicas.targets]
-    begin = registers._begin_store
+    begin = registers._begin_accept
 
     def half(replicas: Replicas, *args: Any, **options: Any) -> Round:
         for target in replicas.targets[1:]:
             cloud.cluster.net.block("p0", f"o{target.device}")
         return begin(replicas, *args, **options)
 
-    registers._begin_store = half  # type: ignore[method-assign]
+    registers._begin_accept = half  # type: ignore[method-assign]
     writing = cloud.as_proxy(0, lambda: registers.mutate(register, lambda _: NewRecord(b"\xa3new")))
     await asyncio.sleep(0.5)
     writing.cancel()

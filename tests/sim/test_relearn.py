@@ -269,7 +269,7 @@ def test_peer_with_unknown_doubt_state_is_queried_again(
         first_node, other = await harm_two_disks(cloud)
         first_node.start()
         await asyncio.sleep(3)
-        query_doubts = resync._doubts
+        query_doubts = resync._fetch_doubts
 
         async def late(target: Target) -> dict[int, int]:
             try:
@@ -279,7 +279,7 @@ def test_peer_with_unknown_doubt_state_is_queried_again(
                     other.start()
                     await asyncio.sleep(1)
 
-        monkeypatch.setattr(resync, "_doubts", late)
+        monkeypatch.setattr(resync, "_fetch_doubts", late)
         await learn_all(cloud, first_node, other)
         assert await cloud.get("scarce") == b"of two"
 

@@ -17,13 +17,13 @@ from core.errors import NotFound
 from objectd import wire
 from ring.build import build
 from sim.cluster import ObjectNode, PrimaryNode, SimCluster, ring_device
-from sim.faults import quiet
+from sim.faults import no_faults
 from sim.mutants import SCHEDULED
 from store import names
 from store.cluster_store import ClusterStore
 from store.record import OBJECTS, BodyDigest, Draft, ObjectName
 from store.repair.peers import call_for_body
-from store.repair.resync import relearn
+from store.repair.resync import resync_device
 from store.repair.throttle import Throttle
 from tests.sim.test_exactly_once import HISTORIES
 from tests.support.virtual_time import World, run
@@ -37,7 +37,7 @@ class Story:
 
     def __init__(self, world: World, broken: frozenset[str]) -> None:
         self.cluster = SimCluster(
-            world.loop, 5, quiet(), nodes=4, spares=1, proxies=1, broken=broken, repairing=False
+            world.loop, 5, no_faults(), nodes=4, spares=1, proxies=1, broken=broken, repairing=False
         )
         target_devices = tuple(ring_device(number) for number in (0, 1, 2, JOINING))
         self.goal = dataclasses.replace(self.cluster.draft, devices=target_devices)
@@ -259,7 +259,7 @@ async def a_joiner_that_knows_nothing_yet(story: Story) -> tuple[str | None, str
     await send_fence(JOINING)
     await put_back(a, old)
     while a.device().state.doubt:
-        await relearn(links, store.registers, Throttle(), links.placement.targets[a.number])
+        await resync_device(links, store.registers, Throttle(), links.placement.targets[a.number])
         await asyncio.sleep(1)
     b.kill(power_loss=False)
     return "kept", await story.get()

@@ -10,7 +10,7 @@ import pytest
 
 from ring.build import build
 from sim.cluster import SimCluster, build_draft, ring_device
-from sim.faults import quiet
+from sim.faults import no_faults
 from store.record import BodyDigest, Draft, ObjectName
 from tests.support.virtual_time import World, run
 
@@ -24,7 +24,7 @@ class Years:
 
     def __init__(self, world: World, *, nodes: int, spares: int, copies: int = 3) -> None:
         self.cluster = SimCluster(
-            world.loop, 5, quiet(), nodes=nodes, spares=spares, proxies=1, copies=copies
+            world.loop, 5, no_faults(), nodes=nodes, spares=spares, proxies=1, copies=copies
         )
         self.cluster.start()
         assert self.cluster.primary is not None
@@ -63,7 +63,7 @@ class Years:
     def want(self, *numbers: int) -> None:
         devices = tuple(ring_device(number) for number in numbers)
         draft = dataclasses.replace(self.cluster.draft, devices=devices)
-        self.keeper.goal = draft.with_all_copies()
+        self.keeper.goal = draft.with_max_replicas()
 
     async def until(self, true: Callable[[], bool]) -> None:
         for _ in range(20_000):
@@ -162,14 +162,14 @@ def test_restored_primary_does_not_act_on_its_stale_state() -> None:
         years.want(1, 2, 3, 4)
         await years.arrive()
         newest = years.keeper.epoch
-        created_epochs = list(years.keeper.made)
+        created_epochs = list(years.keeper.published)
         years.keeper.kill()
         years.keeper.epoch, years.keeper.goal = first, old
         years.keeper.start()
         await asyncio.sleep(20)
         assert years.keeper.epoch.number == newest.number
         assert years.keeper.goal is None
-        assert years.keeper.made == created_epochs
+        assert years.keeper.published == created_epochs
         assert {node.epoch.number for node in years.cluster.nodes[1:5]} == {newest.number}
         assert await years.get() == {"a"}
 
@@ -188,8 +188,8 @@ def test_cluster_continues_after_losing_two_of_five_machines() -> None:
         for number in (0, 1):
             years.cluster.nodes[number].kill(power_loss=True)
         before = years.keeper.epoch
-        assert before.without_majority({0}) == 0
-        assert before.without_majority({0, 1}) > 0
+        assert before.count_without_majority({0}) == 0
+        assert before.count_without_majority({0, 1}) > 0
         years.keeper.epoch = before.with_lost_devices({0, 1})
         await asyncio.sleep(3)
         assert await years.get() == {"a"}
@@ -260,5 +260,5 @@ def test_two_machine_cluster_tolerates_losing_the_second() -> None:
     )
     draft = build_draft(6)
     epoch = build(dataclasses.replace(draft, devices=devices), None).epoch
-    assert epoch.without_majority({3, 4, 5}) == 0
-    assert epoch.without_majority({0, 1, 2}) == epoch.part_count
+    assert epoch.count_without_majority({3, 4, 5}) == 0
+    assert epoch.count_without_majority({0, 1, 2}) == epoch.part_count

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from sim.faults import quiet
+from sim.faults import no_faults
 from sim.mutants import MUTANTS
 from sim.run import VERSIONS_EVERY, run_seed
 
@@ -66,7 +66,7 @@ def test_previously_failing_seeds_pass() -> None:
 
 
 def test_every_operation_completes_without_faults() -> None:
-    outcome = run_seed(1, faults=quiet())
+    outcome = run_seed(1, faults=no_faults())
     assert not outcome.problem
     assert outcome.answered == outcome.operations
 

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from computed.agent.api_client import LinkedApi
+from computed.agent.api_client import ComputeApiClient
 from computed.agent.loop import Agent, CommandLog
 from computed.contract import HostReport, Observed
 from core.api.client import Reply
@@ -21,8 +21,8 @@ from core.errors import Unavailable
 from core.sql.database import Database
 from sim.loop import SimLoop
 from sim.plane.database import Connection, path_of
-from tests.support.compute_harness import ComputeHarness, NearLink
-from tests.support.databases import opened
+from tests.support.compute_harness import ComputeHarness, InProcessLink
+from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv
 
 T = TypeVar("T")
@@ -43,15 +43,15 @@ class VirtualEnv(FakeClockEnv):
         return self._begun_us + int(self._virtual.now * 1e6) + self.ahead_us
 
 
-async def _at_once(commit: Callable[[], Any]) -> Any:
+async def _commit_immediately(commit: Callable[[], Any]) -> Any:
     return commit()
 
 
 async def _connect(url: str) -> Connection:
-    return await Connection(path_of(url), _at_once, random.Random(1).random)
+    return await Connection(path_of(url), _commit_immediately, random.Random(1).random)
 
 
-class Line(NearLink):
+class LossyLink(InProcessLink):
     """A link that drops requests whose method is in `lost` and records `reports`."""
 
     def __init__(self, harness: ComputeHarness) -> None:
@@ -67,27 +67,27 @@ class Line(NearLink):
         return await super().call(method, path, body, **options)
 
 
-class AgentSite(ComputeHarness):
+class AgentHarness(ComputeHarness):
     """A harness in which time advances only during `wait` and `run_until_idle`."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, hosts=0)
         self.fake = self.add_host(HOST, vcpus=8, memory_mb=8192)
-        self.line = Line(self)
+        self.line = LossyLink(self)
         self.orders_file = directory / "orders.json"
         self._running: list[asyncio.Task[None]] = []
 
-    def _ground(self, url: str) -> tuple[asyncio.AbstractEventLoop, FakeClockEnv, Database]:
+    def _create_runtime(self, url: str) -> tuple[asyncio.AbstractEventLoop, FakeClockEnv, Database]:
         loop = SimLoop()
-        return loop, VirtualEnv(loop), opened(self.directory, url, _connect)
+        return loop, VirtualEnv(loop), open_database(self.directory, url, _connect)
 
     def start(self, *, boots_max: int | None = None) -> None:
         """Start the API's workers and a new agent for the same guests, as after a crash."""
         self.run(self._stop(self._running))
         self.line.reports.clear()
-        api, commands = LinkedApi(self.line, HOST), CommandLog(self.orders_file)
+        api, commands = ComputeApiClient(self.line, HOST), CommandLog(self.orders_file)
         agent = Agent(HOST, self.fake, api, commands, boots_max=boots_max)
-        loops = agent.run_forever(), self.worker.run_for_ever(), self.volumes.worker.run_for_ever()
+        loops = agent.run_forever(), self.worker.run_forever(), self.volumes.worker.run_forever()
         self._running = [self.loop.create_task(coroutine) for coroutine in loops]
 
     def wait(self, seconds: float) -> None:

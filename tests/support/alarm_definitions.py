@@ -13,13 +13,13 @@ def threshold(**overrides: Any) -> dict[str, Any]:
     return defaults | {"evaluation_periods": 2} | overrides
 
 
-def on_metrics(rule: dict[str, Any] | None = None, **overrides: Any) -> dict[str, Any]:
+def metric_alarm(rule: dict[str, Any] | None = None, **overrides: Any) -> dict[str, Any]:
     """Return an alarm on the mean of a metric."""
     kind = "gnocchi_aggregation_by_metrics_threshold"
     rule = threshold(metrics=[METRIC]) | (rule or {})
     return {"name": "busy", "type": kind, f"{kind}_rule": rule} | overrides
 
 
-def on_event(**overrides: Any) -> dict[str, Any]:
+def event_alarm(**overrides: Any) -> dict[str, Any]:
     """Return an alarm that fires on any event."""
     return {"name": "seen", "type": "event", "event_rule": {}} | overrides

@@ -47,7 +47,7 @@ QUERIES = [
     *("created_at=gt:x", "size_min=x", "size_max=99999999999999999999999", "sort=x:y,z"),
 ]
 ID = re.compile(r"[0-9a-f]{32}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-BLANK = re.compile(r"\{(\w+?)(?:_id)?\}")
+PLACEHOLDER = re.compile(r"\{(\w+?)(?:_id)?\}")
 KNOWN_MAX = 50
 
 
@@ -99,7 +99,7 @@ class ApiFuzzer:
         return self._named("") if self.rng.random() < 0.3 else self.rng.choice(VALUES)
 
     def _filled(self, template: str) -> str:
-        return BLANK.sub(lambda match: self._named(match[1]), template) or "/"
+        return PLACEHOLDER.sub(lambda match: self._named(match[1]), template) or "/"
 
     def _body(self, route: Route) -> Any:
         inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
@@ -118,11 +118,13 @@ class ApiFuzzer:
     def _nearly(self, body: Any) -> Any:
         """Return a copy with placeholders filled in and, usually, one value replaced."""
         changed = copy.deepcopy(body)
-        slots = list(_places(changed))
+        slots = list(_slots(changed))
         for container, key in slots:
             if isinstance(container[key], str):
                 container[key] = (
-                    self._filled(container[key]) if BLANK.search(container[key]) else container[key]
+                    self._filled(container[key])
+                    if PLACEHOLDER.search(container[key])
+                    else container[key]
                 )
         if slots and self.rng.random() < 0.7:
             container, key = self.rng.choice(slots)
@@ -130,9 +132,9 @@ class ApiFuzzer:
         return changed
 
 
-def _places(value: Any) -> Iterator[tuple[Any, Any]]:
+def _slots(value: Any) -> Iterator[tuple[Any, Any]]:
     """Yield every (container, key) pair in a nested value."""
     if isinstance(value, dict | list):
         for key in value if isinstance(value, dict) else range(len(value)):
             yield value, key
-            yield from _places(value[key])
+            yield from _slots(value[key])

@@ -28,19 +28,19 @@ from core.auth.identity import Identity
 from core.auth.keyring import Keyring
 from core.auth.policy import Policy
 from core.auth.revocation import RevocationList
-from core.auth.token import audit_text, seal
+from core.auth.token import audit_text, encrypt_identity
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.http.server import Request
 from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.schema_upgrade import migrate
-from imaged.app import create_service, open_library
-from imaged.content import Contents
+from imaged.app import create_service, open_service
+from imaged.content import ImageStore
 from imaged.db import images
 from imaged.image_api import ImageAPI
-from tests.support.databases import opened
+from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
-from tests.support.task_cleanup import end_all
+from tests.support.task_cleanup import cancel_tasks_and_close
 from volume.contract import BLOCK_STORAGE, IMAGES
 from volume.memory import MemoryVolumes
 
@@ -60,8 +60,8 @@ class MemoryExports:
         self.node = node
         self.relays: set[str] = set()
         self.held: list[tuple[str, ...]] = []
-        self.hold_over = False  # Makes the next `release` fail because the hold expired.
-        self.open_ones: dict[str, tuple[str, bool, Limits]] = {}
+        self.hold_expired = False  # Makes the next `release` fail because the hold expired.
+        self.open_exports: dict[str, tuple[str, bool, Limits]] = {}
         self.clients: dict[str, int] = {}  # Client counts of the exports that have clients.
         self.flushed: list[str] = []
         self.cuts: list[tuple[str, ...]] = []
@@ -73,7 +73,7 @@ class MemoryExports:
         if self.down:
             raise Unavailable("Down", "the daemon does not answer")
         await self.volumes.attach(volume_id, f"node {self.node}", after)
-        self.open_ones[attachment_id] = (volume_id, read_only, limits)
+        self.open_exports[attachment_id] = (volume_id, read_only, limits)
         where = (attachment_id, "127.0.0.1", 10809, True, "/run/block.sock", self.node)
         return ExportInfo(*where)
 
@@ -85,15 +85,15 @@ class MemoryExports:
         self.relays.discard(attachment_id)
         if self.down:
             raise Unavailable("Down" if self.node == "node1" else "NoNode", "it does not answer")
-        self.open_ones.pop(attachment_id, None)
+        self.open_exports.pop(attachment_id, None)
 
     async def hold(self, volume_ids: Sequence[str]) -> None:
         self.held.append(tuple(volume_ids))
 
     async def release(self, volume_ids: Sequence[str]) -> None:
         self.held.remove(tuple(volume_ids))
-        if self.hold_over:
-            self.hold_over = False
+        if self.hold_expired:
+            self.hold_expired = False
             raise Conflict("HoldOver", "held for too long")
 
     async def flush(self, volume_id: str) -> None:
@@ -114,7 +114,7 @@ class MemoryExports:
             raise Unavailable("Down", "the daemon does not answer")
         return [
             ExportRow(name, volume_id, read_only, 0, self.clients.get(name, 0), "")
-            for name, (volume_id, read_only, _) in self.open_ones.items()
+            for name, (volume_id, read_only, _) in self.open_exports.items()
         ]
 
 
@@ -149,7 +149,7 @@ class Images:
         # Project limits are stored in the identity tables.
         harness.run(migrate(harness.database, IDENTITY))
         self.library = harness.run(
-            open_library(
+            open_service(
                 harness.env,
                 harness.database,
                 harness.volumes.for_service(IMAGES),
@@ -173,7 +173,7 @@ class Images:
         async def work() -> None:
             if data:
                 row["volume_id"] = self.library.new_volume_id()
-                contents = Contents(self.library)
+                contents = ImageStore(self.library)
                 await contents.store(
                     row["volume_id"], _single_chunk(data), size_hint=0, size_max=1 << 40
                 )
@@ -241,7 +241,7 @@ class BlockStorageHarness:
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self.database = opened(directory, url)
+        self.database = open_database(directory, url)
         keys.create(directory / "keys", self.env)
         self.keyring = Keyring(directory / "keys")
         self.keyring.load()
@@ -295,7 +295,7 @@ class BlockStorageHarness:
 
         self.run(work())
 
-    def turn_round(self) -> None:
+    def reverse_job_order(self) -> None:
         """Reverse the job order, to simulate another worker finishing newer jobs first."""
         table = job_queue.TABLE
         newest = sa.select(table).order_by(table.c.created_us.desc(), table.c.kind.desc())
@@ -317,7 +317,7 @@ class BlockStorageHarness:
         self.loop.close()
 
     async def _end(self) -> None:
-        await end_all(self.database)
+        await cancel_tasks_and_close(self.database)
 
     def token(self, caller: str) -> str:
         """Return a token for `project[:persona]`, such as `admin` or `demo:reader`."""
@@ -339,7 +339,9 @@ class BlockStorageHarness:
                 audit_ids=(audit_text(self.env.random_bytes(16)),),
             )
             assert self.keyring.primary is not None
-            self._tokens[caller] = seal(self.keyring.primary, self.env.random_bytes(12), identity)
+            self._tokens[caller] = encrypt_identity(
+                self.keyring.primary, self.env.random_bytes(12), identity
+            )
         return self._tokens[caller]
 
     def call(

@@ -30,7 +30,7 @@ from core.sql.callbacks import Callbacks
 from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged import job_queue
-from imaged.app import create_service, open_library
+from imaged.app import create_service, open_service
 from imaged.db import images
 from imaged.image_api import Image, ImageAPI
 from imaged.service import Service
@@ -149,7 +149,7 @@ class CountedExports(MemoryExports):
         await super().close(attachment_id)
 
 
-async def nothing_to_do(library: Service, job: Row) -> Finish:
+async def complete_immediately(library: Service, job: Row) -> Finish:
     """Handle a job by completing it immediately."""
     del library, job
 
@@ -168,7 +168,7 @@ class Images(ComputeDependency):
         self.volumes = MemoryVolumes(harness.env.wall_us)
         policy_file = harness.directory / "policy" / "image.yaml"
         self.library = harness.run(
-            open_library(
+            open_service(
                 harness.env,
                 harness.database,
                 self.volumes,
@@ -184,7 +184,7 @@ class Images(ComputeDependency):
         self.app, self.worker = image_service.app, image_service.worker
         # Skip hashing: a gigabyte of zeros takes seconds, and the image service's own tests cover
         # it.
-        self.worker._handlers[job_queue.HASH] = JobHandler(nothing_to_do)  # type: ignore[index]
+        self.worker._handlers[job_queue.HASH] = JobHandler(complete_immediately)  # type: ignore[index]
 
     def add(self, image_id: str, **attributes: Any) -> None:
         """Create an active public image, optionally with another project as `owner`."""
@@ -232,7 +232,11 @@ class Volumes(ComputeDependency):
     """The Block Storage service with in-memory volumes."""
 
     def __init__(
-        self, harness: ComputeHarness, image_service: Images, authenticate: Authenticate, callbacks: Callbacks
+        self,
+        harness: ComputeHarness,
+        image_service: Images,
+        authenticate: Authenticate,
+        callbacks: Callbacks,
     ) -> None:
         policy = Policy(blockd.rules.RULES, harness.directory / "policy" / "block.yaml")
         super().__init__(harness, policy)

@@ -20,7 +20,7 @@ import blockd.app
 import blockd.db.job_queue
 import imaged.job_queue
 from authd.credential.vault import Vault
-from computed.agent.api_client import LinkedApi
+from computed.agent.api_client import ComputeApiClient
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.freezer import Freezer
 from computed.agent.loop import Agent, CommandLog
@@ -42,7 +42,7 @@ from core.auth.identity import Identity
 from core.auth.keyring import Keyring
 from core.auth.policy import Policy
 from core.auth.revocation import RevocationList
-from core.auth.token import audit_text, seal
+from core.auth.token import audit_text, encrypt_identity
 from core.errors import NotFound, Refused, Unavailable
 from core.http.server import Request
 from core.rpc import service_wire as wire
@@ -53,9 +53,9 @@ from core.sql.callbacks import Callbacks
 from core.sql.database import Connection, Database
 from core.sql.schema_upgrade import migrate
 from tests.support.compute_dependencies import IMAGE, NETWORK, Images, Networks, Volumes
-from tests.support.databases import opened
+from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
-from tests.support.task_cleanup import end_all
+from tests.support.task_cleanup import cancel_tasks_and_close
 
 ROLES = {
     "admin": ("admin", "manager", "member", "reader"),
@@ -73,7 +73,7 @@ class Killed(BaseException):
     """A simulated crash of the process."""
 
 
-class Steps:
+class CrashPoints:
     """A counter of calls to other services that crashes the process at step `die_at`.
 
     Steps occur both before and after a call.
@@ -95,7 +95,7 @@ class Steps:
             raise Killed(name)
 
 
-class FakeLine(NamedTuple):
+class FakeConsoleConnection(NamedTuple):
     """A `computed.remote.ConsoleConnection` that connects directly, without an agent."""
 
     reader: asyncio.StreamReader
@@ -112,7 +112,7 @@ class FakeLine(NamedTuple):
 
 
 class FakeDaemons:
-    """A `computed.remote.Daemons` backed by the harness's fake hosts."""
+    """A `computed.remote.HostAgents` backed by the harness's fake hosts."""
 
     def __init__(self, harness: ComputeHarness) -> None:
         self._site = harness
@@ -127,11 +127,13 @@ class FakeDaemons:
         return await self._site.fakes[host].console_log(server_id)
 
     @contextlib.asynccontextmanager
-    async def console(self, host: str, server_id: str, kind: str) -> AsyncIterator[FakeLine]:
+    async def console(
+        self, host: str, server_id: str, kind: str
+    ) -> AsyncIterator[FakeConsoleConnection]:
         connection = await self._site.fakes[host].console(server_id, kind)
         reader, writer = await asyncio.open_connection(sock=connection)
         try:
-            yield FakeLine(reader, writer)
+            yield FakeConsoleConnection(reader, writer)
         finally:
             writer.close()
 
@@ -166,7 +168,7 @@ class LocalApi:
             await observed_state.apply_report(db, self._service, self._host, host_report)
 
 
-class NearLink(ServiceLink):
+class InProcessLink(ServiceLink):
     """A host's service link to the in-process API."""
 
     def __init__(self, harness: ComputeHarness, host: str) -> None:
@@ -192,11 +194,11 @@ class ComputeHarness:
 
     def __init__(self, directory: Path, url: str = "", *, hosts: int = 2) -> None:
         self.directory = directory
-        self.loop, self.env, self.database = self._ground(url)
+        self.loop, self.env, self.database = self._create_runtime(url)
         keys.create(directory / "keys", self.env)
         self.keyring = Keyring(directory / "keys")
         self.keyring.load()
-        self.steps = Steps()
+        self.steps = CrashPoints()
         self._tokens: dict[str, str] = {}
         self.fakes: dict[str, FakeHypervisor] = {}
         self.freezers: dict[str, Freezer] = {}
@@ -236,7 +238,9 @@ class ComputeHarness:
         self.app = create_app(self.service, authenticate, "http://cloud.test:5000")
         dependency_apps = (self.networks.app, self.volumes.app, self.images.app)
         placement_app = placement.create_app(self.service, authenticate, "http://cloud.test:5000")
-        self.apps = {api_app.prefix: api_app for api_app in (self.app, placement_app, *dependency_apps)}
+        self.apps = {
+            api_app.prefix: api_app for api_app in (self.app, placement_app, *dependency_apps)
+        }
         apps.add(*self.apps.values())
         self.worker = create_worker(self.service)
         self.networks.begin()
@@ -248,9 +252,9 @@ class ComputeHarness:
             sizes = {"name": f"f{name}", "id": name, "ram": ram, "vcpus": 1, "disk": disk}
             self.admin("POST", "/flavors", {"flavor": sizes})
 
-    def _ground(self, url: str) -> tuple[asyncio.AbstractEventLoop, FakeClockEnv, Database]:
+    def _create_runtime(self, url: str) -> tuple[asyncio.AbstractEventLoop, FakeClockEnv, Database]:
         """Create the event loop, environment and database, running in real time."""
-        return asyncio.new_event_loop(), FakeClockEnv(), opened(self.directory, url)
+        return asyncio.new_event_loop(), FakeClockEnv(), open_database(self.directory, url)
 
     def _count_writes(self) -> None:
         """Make every write transaction a step at which the process can crash."""
@@ -264,7 +268,7 @@ class ComputeHarness:
 
         self.database.write = write  # type: ignore[method-assign]
 
-    def refuse_jobs(self) -> None:
+    def fail_job_inserts(self) -> None:
         """Make job inserts fail, since the job is the last thing that an action writes."""
         trigger = (
             f"CREATE TRIGGER refuse BEFORE INSERT ON {servers.JOBS.table.name}"
@@ -272,8 +276,8 @@ class ComputeHarness:
         )
         self._execute(trigger)
 
-    def accept_jobs(self) -> None:
-        """Undo `refuse_jobs`."""
+    def allow_job_inserts(self) -> None:
+        """Undo `fail_job_inserts`."""
         self._execute("DROP TRIGGER refuse")
 
     def watch(self) -> None:
@@ -313,7 +317,7 @@ class ComputeHarness:
             return [asyncio.ensure_future(run_loop()) for run_loop in loops]
 
         workers = (self.worker, self.volumes.worker, self.images.worker)
-        tasks = self.run(begin(*(job_worker.run_for_ever for job_worker in workers)))
+        tasks = self.run(begin(*(job_worker.run_forever for job_worker in workers)))
         try:
             hosts = [agent.run_forever for agent in self.agents.values()]
             yield lambda: tasks.extend(self.run(begin(*hosts)))
@@ -321,7 +325,7 @@ class ComputeHarness:
             self.run(self._stop(tasks))
 
     @contextlib.contextmanager
-    def hurry(self, name: str) -> Iterator[None]:
+    def fast_forward(self, name: str) -> Iterator[None]:
         """Fast-forward the clock for jobs that wait on a server's host.
 
         The steps are small, because a large jump would look like a pause of the API process.
@@ -331,7 +335,7 @@ class ComputeHarness:
             while True:
                 await asyncio.sleep(0.02)
                 self.env.advance(4)
-                self.service.reported.wake(name)
+                self.service.observed_state_changed.wake(name)
 
         clock_task = self.loop.create_task(run())
         try:
@@ -354,9 +358,9 @@ class ComputeHarness:
     def _workers(self) -> list[asyncio.Task[None]]:
         """Start the compute, volume and image workers."""
         loops = (
-            self.worker.run_for_ever(),
-            self.volumes.worker.run_for_ever(),
-            self.images.worker.run_for_ever(),
+            self.worker.run_forever(),
+            self.volumes.worker.run_forever(),
+            self.images.worker.run_forever(),
         )
         return [asyncio.create_task(coroutine) for coroutine in loops]
 
@@ -368,7 +372,7 @@ class ComputeHarness:
         api = LocalApi(self.service, name)
         files = self.directory / f"files-{name}"
         files.mkdir()
-        memory = NvramStore(files, LinkedApi(NearLink(self, name), name))
+        memory = NvramStore(files, ComputeApiClient(InProcessLink(self, name), name))
         commands = CommandLog(self.directory / f"{name}.json")
         agent = Agent(name, fake, api, commands, memory=memory)
         self.fakes[name], self.apis[name], self.agents[name] = fake, api, agent
@@ -414,7 +418,7 @@ class ComputeHarness:
         """
         self.steps.count, self.steps.die_at = 0, step
         try:
-            self.run(self._until_dead())
+            self.run(self._run_until_crash())
             died = self.steps.count >= step
         finally:
             self.steps.die_at = -1
@@ -426,7 +430,7 @@ class ComputeHarness:
         self.worker = create_worker(self.service)
         self.volumes.worker = blockd.app.create_worker(self.volumes.service)
 
-    async def _until_dead(self) -> None:
+    async def _run_until_crash(self) -> None:
         tasks = self._workers()
         tasks += [asyncio.create_task(agent.run_forever()) for agent in self.agents.values()]
         self.service.wake()
@@ -468,7 +472,7 @@ class ComputeHarness:
         assert [rejection for fake in self.fakes.values() for rejection in fake.refused] == []
 
     async def _end(self) -> None:
-        await end_all(self.database)
+        await cancel_tasks_and_close(self.database)
 
     def token(self, caller: str) -> str:
         """Return a token for `project[:persona]`, such as `admin` or `demo:reader`."""
@@ -490,7 +494,9 @@ class ComputeHarness:
                 audit_ids=(audit_text(self.env.random_bytes(16)),),
             )
             assert self.keyring.primary is not None
-            self._tokens[caller] = seal(self.keyring.primary, self.env.random_bytes(12), identity)
+            self._tokens[caller] = encrypt_identity(
+                self.keyring.primary, self.env.random_bytes(12), identity
+            )
         return self._tokens[caller]
 
     def call(

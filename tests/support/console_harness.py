@@ -22,7 +22,7 @@ from apid.main import Mounts
 from apid.operate.app import PREFIX, TYPE, create_app
 from apid.remote import Remote
 from apid.services.identity import open_identity
-from apid.storage import account_in
+from apid.storage import get_account_usage
 from authd.authentication import authenticator
 from computed.contract import Capacity
 from computed.db import hosts
@@ -30,20 +30,20 @@ from core.http.server import Request, Response
 from core.installation import Config, Installation, Secrets
 from core.observability.metrics import Metrics
 from dashboard.app import Console
-from dashboard.login import cookie_at
+from dashboard.login import cookie_name_for
 from dashboard.login_links import LoginLinks
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.request_context import Reply as ApiReply
 from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
-from sim.plane.remote import Agents, Chunks, Exports, Nodes
+from sim.plane.remote import FakeAgents, FakeChunks, FakeExports, FakeNodes
 from sim.plane.site import SilentLog
 from tests.dashboard.visitor import LoadedPage
-from tests.support.console_objects import Objects
-from tests.support.databases import opened
+from tests.support.console_objects import ConsoleObjectStore
+from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv
-from tests.support.operate_harness import OperateSite
-from tests.support.task_cleanup import end_all
+from tests.support.operate_harness import OperateHarness
+from tests.support.task_cleanup import cancel_tasks_and_close
 from volume.contract import BLOCK_STORAGE
 from volume.memory import MemoryVolumes
 
@@ -52,8 +52,8 @@ SECRETS = Secrets(
     b"c" * 32, b"t" * 32, "ROOT" * 5, "s" * 30, "admin:admin", PASSWORD, "AUTH_" + "a" * 32, "demo"
 )
 ADDRESS = "http://cloud.test:5000"
-TURN_S = 0.01
-TURNS = 1000
+POLL_INTERVAL_S = 0.01
+POLLS_MAX = 1000
 
 
 def check_page(text: str) -> None:
@@ -79,21 +79,23 @@ def check_page(text: str) -> None:
     assert page.xpath(f"//tbody//input[@type='checkbox'][not({counted})]") == []
 
 
-class ConsoleSite:
-    """A console that `Person` objects browse.
+class ConsoleHarness:
+    """A console that `ConsoleUser` objects browse.
 
     Set `ring` to add devices for the operator pages, and `objects` to add buckets.
     """
 
     def __init__(self, directory: Path, *, ring: bool = False, objects: bool = False) -> None:
-        self.ring = OperateSite(directory / "ring") if ring else None
+        self.ring = OperateHarness(directory / "ring") if ring else None
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self.database = opened(directory)
+        self.database = open_database(directory)
         self.calls: list[str] = []  # API calls made by the latest page.
         self.sent_bytes = 0  # Size of the latest page as sent.
         self.volumes = MemoryVolumes(self.env.wall_us)
-        self.objects: Objects | None = None  # The object store that pages call, if enabled.
+        self.objects: ConsoleObjectStore | None = (
+            None  # The object store that pages call, if enabled.
+        )
         self.run(self._open(directory, objects=objects))
 
     async def _open(self, directory: Path, *, objects: bool) -> None:
@@ -108,13 +110,15 @@ class ConsoleSite:
         config = Config("test", "127.0.0.1", 8080, 5000, "region", (), 1, "node1")
         authority = await open_identity(self.env, self.database, installation, config, SECRETS)
         self.authority = authority
-        exports = Exports(self.volumes.for_service(BLOCK_STORAGE), lambda _: 0)
+        exports = FakeExports(self.volumes.for_service(BLOCK_STORAGE), lambda _: 0)
         measures = LocalMeasures(MemoryPoints())
-        remote = Remote(self.volumes.for_service, Nodes(exports), Chunks(), Agents(), measures)
-        self.store = store = Objects(self.env, authority, "region")
+        remote = Remote(
+            self.volumes.for_service, FakeNodes(exports), FakeChunks(), FakeAgents(), measures
+        )
+        self.store = store = ConsoleObjectStore(self.env, authority, "region")
         if objects:
             self.objects = store
-            remote = remote._replace(account_of=partial(account_in, self.objects.model))
+            remote = remote._replace(account_of=partial(get_account_usage, self.objects.model))
         plane = await compose(authority, remote, installation, config)
         self.plane, apps = plane, list(plane.apps)
         if self.ring is not None:
@@ -138,7 +142,7 @@ class ConsoleSite:
         self.console = Console(self.site)
         self._loops = [asyncio.ensure_future(work()) for work in plane.loops]
 
-    def call_api(self, user: Person, method: str, target: str, body: Any = None) -> ApiReply:
+    def call_api(self, user: ConsoleUser, method: str, target: str, body: Any = None) -> ApiReply:
         """Send an API request directly with a person's token, bypassing the pages."""
         sent = {"x-auth-token": user.token}
         page_request = PageRequest(self.site, Request("GET", "/", "", {}), {})
@@ -178,13 +182,15 @@ class ConsoleSite:
         # Wait for connections that are closing.
         if left := asyncio.all_tasks() - {asyncio.current_task()}:
             await asyncio.wait(left, timeout=1)
-        await end_all(self.database)
+        await cancel_tasks_and_close(self.database)
 
 
-class Person:
+class ConsoleUser:
     """A console user whose browser runs no scripts."""
 
-    def __init__(self, harness: ConsoleSite, name: str = "admin", password: str = PASSWORD) -> None:
+    def __init__(
+        self, harness: ConsoleHarness, name: str = "admin", password: str = PASSWORD
+    ) -> None:
         self._site = harness
         self.token = ""
         self.log_in(name, password)
@@ -211,7 +217,7 @@ class Person:
             headers = {b"host": b"cloud.test:5000", b"origin": ADDRESS.encode()}
             headers[b"accept-encoding"] = b"gzip"
             if self.token:
-                headers[b"cookie"] = f"{cookie_at(ADDRESS)}={self.token}".encode()
+                headers[b"cookie"] = f"{cookie_name_for(ADDRESS)}={self.token}".encode()
             request = Request(method, parts.path, parts.query, headers)
             request.body.length = len(data)
             if data:
@@ -240,9 +246,9 @@ class Person:
 
     def until(self, path: str, words: str) -> LoadedPage:
         """Reload a page until it contains `words`, letting the services run meanwhile."""
-        for _ in range(TURNS):
+        for _ in range(POLLS_MAX):
             page = self.get(path)
             if words in page.main:
                 return page
-            self._site.run(asyncio.sleep(TURN_S))
+            self._site.run(asyncio.sleep(POLL_INTERVAL_S))
         raise AssertionError(page.main)

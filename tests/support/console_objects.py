@@ -22,7 +22,7 @@ from core.http.server import Request
 from core.observability.metrics import Metrics
 from core.rpc.service_server import read_response_body
 from proxy.authenticator import RpcAuthenticator
-from proxy.encryption.master_keys import FixedMasters, StoredKeys
+from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.router import Router
 from proxy.s3.app import S3Api
@@ -41,39 +41,41 @@ class DirectLink:
     """
 
     def __init__(self, identity_service: Service) -> None:
-        self._verifier = Authenticator(identity_service.env, identity_service.keyring, identity_service.revoked)
-        self._look_ups = Lookups(identity_service)
+        self._verifier = Authenticator(
+            identity_service.env, identity_service.keyring, identity_service.revoked
+        )
+        self._lookups = Lookups(identity_service)
 
     def verify(self, token: str) -> Identity:
         return self._verifier.verify(token)
 
     async def domain_of(self, project_id: str) -> str:
-        project = await self._look_ups.project(msgpack.encode(wire.ProjectCall(project_id)))
+        project = await self._lookups.project(msgpack.encode(wire.ProjectCall(project_id)))
         return project.domain_id if project else ""
 
     async def account_number(self, project_id: str) -> str:
-        project = await self._look_ups.project(msgpack.encode(wire.ProjectCall(project_id)))
+        project = await self._lookups.project(msgpack.encode(wire.ProjectCall(project_id)))
         return project.account_number if project else ""
 
     async def ids_of(
         self, principals: tuple[wire.PrincipalName, ...]
     ) -> dict[str, tuple[str, ...]]:
         return (
-            await self._look_ups.resolve_principals(msgpack.encode(wire.PeopleCall(principals)))
+            await self._lookups.resolve_principals(msgpack.encode(wire.PrincipalsCall(principals)))
         ).ids
 
     async def access_key(self, access: str, token: str = "") -> wire.KeyReply | None:
-        return await self._look_ups.access_key(msgpack.encode(wire.KeyCall(access, token)))
+        return await self._lookups.access_key(msgpack.encode(wire.KeyCall(access, token)))
 
 
-class Objects:
+class ConsoleObjectStore:
     """An object store with the `call` method of `core.api.client.Client`.
 
     `calls` lists the requests since it was last cleared.
     """
 
     def __init__(self, env: Env, identity_service: Service, region: str) -> None:
-        masters = FixedMasters(b"m" * 32)
+        masters = FixedMasterKeys(b"m" * 32)
         model = MemoryStore(env.wall_us, POLICIES)
         store = EncryptedStore(model, env, masters, StoredKeys(model, env, masters))
         authenticator = RpcAuthenticator(cast("IdentityLink", DirectLink(identity_service)))

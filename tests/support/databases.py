@@ -16,10 +16,10 @@ from core.sql import sqlite
 from core.sql.database import Connect, Database
 
 ALL = ["sqlite", "postgresql"]
-USUAL = ALL if os.environ.get("RINGSTACK_ALL_DATABASES") else ALL[:1]
+DEFAULT_BACKENDS = ALL if os.environ.get("RINGSTACK_ALL_DATABASES") else ALL[:1]
 
 
-class MovableDatabase(Database):
+class FakeClockDatabase(Database):
     """A database that follows the test's adjustable clock."""
 
     def now_us(self, wall_us: int) -> int:
@@ -27,9 +27,9 @@ class MovableDatabase(Database):
         return wall_us
 
 
-def opened(directory: Path, url: str = "", connect: Connect = sqlite.connect) -> Database:
+def open_database(directory: Path, url: str = "", connect: Connect = sqlite.connect) -> Database:
     """Open the database at `url`, or else an unsynced SQLite file in `directory`."""
-    database = MovableDatabase(url or f"sqlite+aiosqlite:///{directory}/cloud.db", connect)
+    database = FakeClockDatabase(url or f"sqlite+aiosqlite:///{directory}/cloud.db", connect)
     if database.sqlite:
         sa.event.listen(database.engine.sync_engine, "connect", _never_sync)
     return database

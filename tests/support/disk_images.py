@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.support.nbd_tools import install, run
 
 MIB = 1 << 20
-MADE = {"qcow2": "qcow2", "vmdk": "vmdk", "vhd": "vpc", "vhdx": "vhdx", "vdi": "vdi"}
+QEMU_FORMATS = {"qcow2": "qcow2", "vmdk": "vmdk", "vhd": "vpc", "vhdx": "vhdx", "vdi": "vdi"}
 
 
 def content(size: int = 8 * MIB) -> bytes:
@@ -27,7 +27,7 @@ def converted_image(
     source, target = directory / "source.raw", directory / f"made.{disk_format}"
     source.write_bytes(content() if data is None else data)
     extra = [word for option in options for word in ("-o", option)]
-    run("qemu-img", "convert", "-f", "raw", "-O", MADE[disk_format], *extra, source, target)
+    run("qemu-img", "convert", "-f", "raw", "-O", QEMU_FORMATS[disk_format], *extra, source, target)
     return target.read_bytes()
 
 

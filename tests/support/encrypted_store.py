@@ -9,7 +9,7 @@ import msgspec
 from core.env import Env
 from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.envelope import ATTRIBUTE
-from proxy.encryption.master_keys import FixedMasters, StoredKeys
+from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from store.contract import Store
 from store.record import StoredObject
@@ -17,11 +17,11 @@ from store.record import StoredObject
 
 def encrypted(store: Store, env: Env, default: BucketEncryption | None = None) -> EncryptedStore:
     """Wrap a store so that it encrypts on request, or everything if `default` is set."""
-    masters = FixedMasters(b"m" * 32)
+    masters = FixedMasterKeys(b"m" * 32)
     return EncryptedStore(store, env, masters, StoredKeys(store, env, masters), default=default)
 
 
-class Unsealed(dict[str, str]):
+class AttributesIgnoringEnvelope(dict[str, str]):
     """Object attributes that ignore the encryption attribute when compared."""
 
     __hash__ = None  # type: ignore[assignment]
@@ -36,7 +36,7 @@ def _without_encryption_attribute(attributes: dict[str, str]) -> dict[str, str]:
     return {name: value for name, value in attributes.items() if name != ATTRIBUTE}
 
 
-class Judged:
+class ContractAdapter:
     """An adapter that lets an encrypted store run the shared store test suite."""
 
     def __init__(self, store: EncryptedStore) -> None:
@@ -56,7 +56,7 @@ class Judged:
 
         async def call(*args: Any, **options: Any) -> StoredObject:
             stored = await method(*args, **options)
-            attributes = Unsealed(stored.record.attributes)
+            attributes = AttributesIgnoringEnvelope(stored.record.attributes)
             return stored._replace(
                 record=msgspec.structs.replace(stored.record, attributes=attributes)
             )

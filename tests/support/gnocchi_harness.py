@@ -24,9 +24,9 @@ from meterd.metrics.app import create_app, prepare
 from meterd.metrics.rules import RULES
 from meterd.points import MemoryPoints
 from meterd.service import Service
-from tests.support.databases import opened
+from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
-from tests.support.task_cleanup import end_all
+from tests.support.task_cleanup import cancel_tasks_and_close
 
 
 async def identity_from_headers(request: Request) -> Identity | None:
@@ -49,13 +49,13 @@ async def no_roles(*_: object) -> frozenset[str]:
     return frozenset()
 
 
-class GnocchiSite:
+class GnocchiHarness:
     """A new Metric service with in-memory measures; send requests with `call_api`."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self.database = opened(directory, url)
+        self.database = open_database(directory, url)
         self.points = MemoryPoints()
         self.service = Service(
             self.env,
@@ -77,7 +77,7 @@ class GnocchiSite:
 
     def close(self) -> None:
         """Close the database and the event loop."""
-        self.run(end_all(self.database))
+        self.run(cancel_tasks_and_close(self.database))
         self.loop.close()
 
     def call_api(

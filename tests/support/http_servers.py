@@ -14,15 +14,15 @@ from core.api.server import ApiServer
 from core.http.listener import Listener
 from core.http.server import HttpServer
 
-_tried: list[type[Listener]] = []
+_server_classes: list[type[Listener]] = []
 
 
 @pytest.fixture(autouse=True, params=[HttpServer, ApiServer], ids=["engine", "aiohttp"])
 def each_server(request: pytest.FixtureRequest) -> Iterator[type[Listener]]:
     """Select the server class that `new_server` creates in this test run."""
-    _tried.append(request.param)
+    _server_classes.append(request.param)
     yield request.param
-    _tried.pop()
+    _server_classes.pop()
 
 
 def is_engine() -> bool:
@@ -30,9 +30,9 @@ def is_engine() -> bool:
 
     The engine accepts any number of pipelined requests and has a distinct status for each limit.
     """
-    return _tried[-1] is HttpServer
+    return _server_classes[-1] is HttpServer
 
 
 def new_server(*arguments: Any, **options: Any) -> Listener:
     """Create a server of the class under test."""
-    return _tried[-1](*arguments, **options)
+    return _server_classes[-1](*arguments, **options)

@@ -31,7 +31,7 @@ class Key(NamedTuple):
     token: str | None = None
 
 
-class IamSite(IdentityHarness):
+class IamHarness(IdentityHarness):
     """A harness whose `aws(action, key, …)` calls IAM or STS, as the action requires."""
 
     def __init__(self, directory: Path, url: str = "") -> None:

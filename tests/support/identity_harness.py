@@ -11,14 +11,14 @@ from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
 from authd.app import create_app, open_service
-from authd.bootstrap import Plan, bootstrap
+from authd.bootstrap import BootstrapPlan, bootstrap
 from authd.service import Service
 from core.auth import keyring as keys
 from core.auth.keyring import Keyring
 from core.http.server import Request, Response
 from core.real import RealEnv
-from tests.support.databases import opened
-from tests.support.task_cleanup import end_all
+from tests.support.databases import open_database
+from tests.support.task_cleanup import cancel_tasks_and_close
 
 ADMIN_PASSWORD = "admin-secret"
 DEMO_PASSWORD = "demo-secret"
@@ -64,7 +64,7 @@ class IdentityHarness:
         self.directory = directory
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self.database = opened(directory, url)
+        self.database = open_database(directory, url)
         self.policy_file = directory / "policy" / "identity.yaml"
         keys.create(directory / "keys", self.env)
         self.keyring = Keyring(directory / "keys")
@@ -78,7 +78,7 @@ class IdentityHarness:
                 federation_file=directory / "federation.yaml",
             )
         )
-        self.plan = Plan(
+        self.plan = BootstrapPlan(
             admin_name="admin",
             admin_password=ADMIN_PASSWORD,
             admin_project_name="admin",
@@ -109,7 +109,7 @@ class IdentityHarness:
         self.loop.close()
 
     async def _end(self) -> None:
-        await end_all(self.database)
+        await cancel_tasks_and_close(self.database)
 
     def call(
         self,

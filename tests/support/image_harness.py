@@ -28,13 +28,13 @@ from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database
 from core.sql.schema_upgrade import migrate
-from imaged.app import create_service, open_library
+from imaged.app import create_service, open_service
 from imaged.db import images
 from imaged.service import Service
 from imaged.settings import FILE
-from tests.support.databases import opened
+from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply
-from tests.support.task_cleanup import end_all
+from tests.support.task_cleanup import cancel_tasks_and_close
 from volume.contract import Volumes
 from volume.memory import MemoryVolumes
 
@@ -56,12 +56,12 @@ class Runner:
 
     def __init__(self, worker: Worker[Service]) -> None:
         self._worker = worker
-        self.run_for_ever = worker.run_for_ever
+        self.run_forever = worker.run_forever
 
     async def settle(self) -> None:
         """Run all ready jobs and the periodic purge."""
         await self._worker.run_until_idle()
-        await self._worker.tidy()
+        await self._worker.purge_if_due()
 
 
 class ImageHarness:
@@ -87,12 +87,12 @@ class ImageHarness:
 
     def start(self, node: str = "node-1") -> None:
         """Start the service, or restart it as a new process on the same rows and volumes."""
-        self.database = opened(self.directory, self.url)
+        self.database = open_database(self.directory, self.url)
         self._databases.append(self.database)
         # Project limits are stored in the identity tables.
         self.run(migrate(self.database, IDENTITY))
         self.library = self.run(
-            open_library(
+            open_service(
                 self.env,
                 self.database,
                 self.volumes,
@@ -104,7 +104,7 @@ class ImageHarness:
         )
         self.service = create_service(self.library, self._authenticate, "http://cloud.test:5000")
         self.app, self.runner = self.service.app, Runner(self.service.worker)
-        self.run(self.service.worker.take_over())
+        self.run(self.service.worker.release_stale())
 
     async def _authenticate(self, request: Request) -> Identity | None:
         caller = request.header("x-auth-token")
@@ -167,7 +167,7 @@ class ImageHarness:
 
     async def _end(self) -> None:
         while self._databases:
-            await end_all(self._databases.pop())
+            await cancel_tasks_and_close(self._databases.pop())
 
     def call(
         self,
@@ -214,7 +214,10 @@ class ImageHarness:
         names = {name.lower(): value for name, value in response.headers}
         kind = names.get("content-type", "")
         return Reply(
-            response.status, names, json.loads(raw_body) if "json" in kind and raw_body else None, raw_body
+            response.status,
+            names,
+            json.loads(raw_body) if "json" in kind and raw_body else None,
+            raw_body,
         )
 
     def image(

@@ -18,16 +18,16 @@ from core.auth.identity import Identity
 from core.auth.keyring import Keyring
 from core.auth.policy import Policy
 from core.auth.revocation import RevocationList
-from core.auth.token import audit_text, seal
+from core.auth.token import audit_text, encrypt_identity
 from core.errors import Refused
 from core.http.server import Request
 from networkd.app import create_app, prepare
 from networkd.contract import HostState
 from networkd.rules import RULES
 from networkd.service import Service
-from tests.support.databases import opened
+from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
-from tests.support.task_cleanup import end_all
+from tests.support.task_cleanup import cancel_tasks_and_close
 
 ROLES = {
     "admin": ("admin", "manager", "member", "reader"),
@@ -50,7 +50,7 @@ class NetworkHarness:
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self.database = opened(directory, url)
+        self.database = open_database(directory, url)
         keys.create(directory / "keys", self.env)
         self.keyring = Keyring(directory / "keys")
         self.keyring.load()
@@ -84,7 +84,7 @@ class NetworkHarness:
         self.loop.close()
 
     async def _end(self) -> None:
-        await end_all(self.database)
+        await cancel_tasks_and_close(self.database)
 
     def identity(self, caller: str) -> Identity:
         """Return the identity for `project[:persona]`, such as `admin` or `demo:reader`."""
@@ -110,7 +110,9 @@ class NetworkHarness:
         if caller not in self._tokens:
             assert self.keyring.primary is not None
             nonce = self.env.random_bytes(12)
-            self._tokens[caller] = seal(self.keyring.primary, nonce, self.identity(caller))
+            self._tokens[caller] = encrypt_identity(
+                self.keyring.primary, nonce, self.identity(caller)
+            )
         return self._tokens[caller]
 
     async def acall(

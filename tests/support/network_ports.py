@@ -15,10 +15,10 @@ from tests.support.network_harness import PROJECTS, Item, NetworkHarness
 NO_RULES = Policy((), Path("none"))  # The calling service's policy, which has no effect here.
 ON_NODE1 = Binding("server-1", "compute:nova", "node1")
 
-Act = Callable[[PortAPI, Connection, RequestContext], Awaitable[Any]]
+PortAction = Callable[[PortAPI, Connection, RequestContext], Awaitable[Any]]
 
 
-def do(harness: NetworkHarness, act: Act, caller: str = "demo") -> Any:
+def in_transaction(harness: NetworkHarness, act: PortAction, caller: str = "demo") -> Any:
     """Run a function in one transaction of a higher-level service, for a caller."""
 
     async def run() -> Any:
@@ -29,11 +29,11 @@ def do(harness: NetworkHarness, act: Act, caller: str = "demo") -> Any:
     return harness.run(run())
 
 
-def created(harness: NetworkHarness, network: Item, **more: Any) -> Port:
+def create_port(harness: NetworkHarness, network: Item, **more: Any) -> Port:
     """Create a port for a server in the demo project."""
     options = {"binding": ON_NODE1, "project_id": PROJECTS["demo"], **more}
     caller = options.pop("who", "demo")
-    port: Port = do(
+    port: Port = in_transaction(
         harness, lambda api, db, me: api.create_port(db, me, network["id"], **options), caller
     )
     return port

@@ -33,8 +33,8 @@ def uuid(kind: int, number: int) -> str:
 
 
 GROUPS = [uuid(7, number) for number in range(4)]
-FOUR = [f"10.{net}.0.0/24" for net in range(4)]
-SIX = [f"2001:db8:{net}::/64" for net in range(4)]
+IPV4_CIDRS = [f"10.{net}.0.0/24" for net in range(4)]
+IPV6_CIDRS = [f"2001:db8:{net}::/64" for net in range(4)]
 CIDRS = ["0.0.0.0/0", "10.0.0.0/8", "10.0.0.7/32", "192.0.2.0/24", "::/0", "2001:db8::/32"]
 ROUTES = [
     Route("198.51.100.0/24", "10.0.0.77"),
@@ -128,12 +128,12 @@ def networks(draw: Any, net: int) -> Network:
         subnets=(
             Subnet(
                 uuid(2, net),
-                FOUR[net],
+                IPV4_CIDRS[net],
                 4,
                 gateway,
                 routes=(Route("192.0.2.0/24", f"10.{net}.0.9"),),
             ),
-            Subnet(uuid(3, net), SIX[net], 6, "", ipv6_ra_mode=mode, ipv6_address_mode=mode),
+            Subnet(uuid(3, net), IPV6_CIDRS[net], 6, "", ipv6_ra_mode=mode, ipv6_address_mode=mode),
         ),
         ports=tuple(network_ports),
         peers=tuple(draw(st.sets(st.sampled_from(["192.0.2.2", "192.0.2.3", "192.0.2.4"])))),
@@ -147,10 +147,16 @@ def routers(draw: Any, nets: list[int], number: int) -> Router:
     interfaces = []
     for net in nets:
         port = uuid(8, number * 10 + net)
-        cidrs = (FOUR[net], SIX[net])
+        cidrs = (IPV4_CIDRS[net], IPV6_CIDRS[net])
         interface_addresses = ((f"10.{net}.0.{number + 1}", 24), (f"2001:db8:{net}::1", 64))
         interfaces.append(
-            RouterPort(port, uuid(1, net), f"fa:16:3e:01:{number:02x}:{net:02x}", interface_addresses, cidrs)
+            RouterPort(
+                port,
+                uuid(1, net),
+                f"fa:16:3e:01:{number:02x}:{net:02x}",
+                interface_addresses,
+                cidrs,
+            )
         )
     gateway = None
     if draw(st.booleans()):

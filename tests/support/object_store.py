@@ -12,7 +12,7 @@ from core.rpc.service_server import read_response_body
 from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
-from tests.support.static_authenticator import Claims, RootCredentials, StaticGate, seal
+from tests.support.static_authenticator import Claims, RootCredentials, StaticAuthenticator, seal
 
 KEY = b"k" * 32
 
@@ -26,7 +26,7 @@ class ObjectStore:
             env.wall_us, (Policy(0, "gold", "replicated", replicas=3, is_default=True),)
         )
         self._env = env
-        self._front = SwiftApi(store, env, StaticGate(env, root))
+        self._front = SwiftApi(store, env, StaticAuthenticator(env, root))
 
     async def token_for(self, project_id: str, user_id: str) -> str:
         """Return the result of `token_of`, for callers that need a coroutine."""
@@ -60,7 +60,9 @@ class ObjectStore:
         self, project_id: str, method: str, path: str, **headers: str
     ) -> Reply:
         """Send a request as a project member; `_` in header names becomes a hyphen."""
-        request_headers = {name.replace("_", "-"): header_value for name, header_value in headers.items()}
+        request_headers = {
+            name.replace("_", "-"): header_value for name, header_value in headers.items()
+        }
         request_headers["X-Auth-Token"] = self.token_of(project_id, "someone")
         return await self.call(method, f"/v1/AUTH_{project_id}{path}", headers=request_headers)
 

@@ -26,7 +26,7 @@ ACCOUNT = f"AUTH_{PROJECT}"
 ROLES = {"admin": ("admin", "member", "reader"), "member": ("member", "reader"), "nobody": None}
 
 
-class OperateSite(LocalCluster):
+class OperateHarness(LocalCluster):
     """A harness whose `call` defaults to an admin; the local node n0 manages the ring."""
 
     def __init__(self, root: Path, *others: App) -> None:

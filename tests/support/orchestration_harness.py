@@ -13,7 +13,7 @@ from botocore.model import OperationModel
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
 
-from apid.iam.app import for_stack
+from apid.iam.app import run_for_stack
 from apid.iam.rules import RULES as IAM_RULES
 from authd.service import Service as Authority
 from core.api.context import RequestContext
@@ -51,14 +51,14 @@ def resource(kind: str, depends_on: Any = None, **properties: Any) -> dict[str, 
     return definition if depends_on is None else definition | {"depends_on": depends_on}
 
 
-def for_test(depends_on: Any = None, **properties: Any) -> dict[str, Any]:
+def heat_test_resource(depends_on: Any = None, **properties: Any) -> dict[str, Any]:
     """Return an `OS::Heat::TestResource` definition."""
     return resource("OS::Heat::TestResource", depends_on, **properties)
 
 
-def slow(seconds: int, *, action: str = "create", **more: Any) -> dict[str, Any]:
+def slow_resource(seconds: int, *, action: str = "create", **more: Any) -> dict[str, Any]:
     """Return a test resource for which one action takes `seconds` and the rest no time."""
-    return for_test(action_wait_secs={action: seconds}, **more)
+    return heat_test_resource(action_wait_secs={action: seconds}, **more)
 
 
 def template_of(outputs: Any = None, **resources: Any) -> dict[str, Any]:
@@ -72,7 +72,7 @@ def call_service(harness: OrchestrationHarness, method: str, path: str, body: An
     context = RequestContext(
         harness.stackd.policy, on_behalf(PROJECTS["demo"], "someone", is_admin=True)
     )
-    status, response_body = harness.run(harness.service.apps.ask(context, method, path, body))
+    status, response_body = harness.run(harness.service.apps.request(context, method, path, body))
     return response_body if status < 300 else status
 
 
@@ -120,7 +120,7 @@ class OrchestrationHarness(ComputeHarness):
     async def iam(self, *arguments: Any) -> Mapping[str, Any]:
         """Implement `stackd.service.Iam`; this requires the `identity` fixture."""
         assert self.authority is not None
-        return await for_stack(self.authority, self.iam_policy, *arguments)
+        return await run_for_stack(self.authority, self.iam_policy, *arguments)
 
     async def signer_of(self, access: str) -> tuple[str, Identity] | None:
         """Look up an access key for `stackd.cloudformation.authentication`."""

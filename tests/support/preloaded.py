@@ -30,7 +30,7 @@ CLIENTS = {
     "swift": "swiftclient.shell",
 }
 SETTINGS = "openstack.config.loader"  # This module reads HOME at import time.
-CALLER = """#!{python} -IS
+WRAPPER_SCRIPT = """#!{python} -IS
 import json, os, socket, sys
 with socket.socket(socket.AF_UNIX) as asked:
     asked.connect({address!r})
@@ -60,7 +60,7 @@ def commands() -> Path:
     assert loader.stdout.readline() == b"loaded\n"
     for name in CLIENTS:
         path = directory / name
-        path.write_text(CALLER.format(python=sys.executable, address=address, name=name))
+        path.write_text(WRAPPER_SCRIPT.format(python=sys.executable, address=address, name=name))
         path.chmod(0o755)
     atexit.register(shutil.rmtree, directory)
     atexit.register(loader.communicate)
@@ -78,7 +78,7 @@ def load() -> None:
                 point.load()
 
 
-def answer(connection: socket.socket) -> None:
+def run_command(connection: socket.socket) -> None:
     """In a forked child, run the caller's command and send back its exit code."""
     size, files, _flags, _address = socket.recv_fds(connection, 4, 3)
     call = connection.recv(int.from_bytes(size, "big"), socket.MSG_WAITALL)
@@ -120,7 +120,7 @@ def serve(address: str) -> None:
             if os.fork() == 0:
                 signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                 listener.close()
-                answer(connection)
+                run_command(connection)
             connection.close()
 
 

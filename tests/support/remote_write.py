@@ -10,7 +10,7 @@ import cramjam
 Sample = tuple[int, float]  # The timestamp is in milliseconds since the Unix epoch.
 
 
-def _number(value: int) -> bytes:
+def _varint(value: int) -> bytes:
     parts = bytearray()
     while value > 0x7F:
         parts.append(value & 0x7F | 0x80)
@@ -19,10 +19,10 @@ def _number(value: int) -> bytes:
 
 
 def _field(number: int, content: bytes) -> bytes:
-    return _number(number << 3 | 2) + _number(len(content)) + content
+    return _varint(number << 3 | 2) + _varint(len(content)) + content
 
 
-def encoded(series: Iterable[tuple[Mapping[str, str], Sequence[Sample]]]) -> bytes:
+def encode_series(series: Iterable[tuple[Mapping[str, str], Sequence[Sample]]]) -> bytes:
     """Return a compressed `remote_write` request body."""
     message = b""
     for labels, samples in series:
@@ -32,7 +32,7 @@ def encoded(series: Iterable[tuple[Mapping[str, str], Sequence[Sample]]]) -> byt
         )
         for time_ms, value in samples:
             encoded_series += _field(
-                2, b"\x09" + struct.pack("<d", value) + b"\x10" + _number(time_ms)
+                2, b"\x09" + struct.pack("<d", value) + b"\x10" + _varint(time_ms)
             )
         message += _field(1, encoded_series)
     return bytes(cramjam.snappy.compress_raw(message))

@@ -78,7 +78,7 @@ class RunningCloud:
         for pid in pids:
             kill(pid)
         for pid in pids:
-            wait_gone(pid)
+            wait_for_exit(pid)
 
     def run(
         self, *arguments: str | Path, cwd: Path | None = None, check: bool = True
@@ -139,7 +139,7 @@ def kill(pid: int) -> None:
         return
 
 
-def wait_gone(pid: int) -> None:
+def wait_for_exit(pid: int) -> None:
     """Wait until a process has exited; a zombie counts as exited."""
     waiting = threading.Event()
     for _ in range(2000):

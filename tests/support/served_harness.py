@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from authd.app import create_app, open_service
-from authd.bootstrap import Plan, bootstrap
+from authd.bootstrap import BootstrapPlan, bootstrap
 from core.api.app import error_response
 from core.api.fault import Fault
 from core.api.server import ApiServer
@@ -18,7 +18,7 @@ T = TypeVar("T")
 REGION = "RegionOne"
 
 
-class ServedSite:
+class ServedHarness:
     """A served harness whose `env` holds the OpenStack client variables.
 
     `wait` runs a client in a thread while the harness serves its requests.
@@ -51,7 +51,7 @@ class ServedSite:
             "federation_file": policy / "federation.yaml",
         }
         authority = await open_service(harness.env, harness.database, harness.keyring, **files)
-        plan = Plan(
+        plan = BootstrapPlan(
             admin_name="admin",
             admin_password=password,
             admin_project_name="admin",

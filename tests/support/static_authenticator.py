@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from core.auth.identity import Identity as Verified
 from core.auth.identity_wire import PrincipalName
-from core.auth.token import NONCE_BYTES, key_of, unseal
-from core.auth.token import seal as seal_bearer
+from core.auth.token import NONCE_BYTES, decrypt_identity, key_of
+from core.auth.token import encrypt_identity as seal_bearer
 from core.env import Env
 from core.errors import Refused, Unavailable
 from proxy.authenticator import Login
@@ -52,7 +52,7 @@ def seal(key: bytes, claims: Claims) -> str:
     return seal_bearer(key_of(key), os.urandom(NONCE_BYTES), verified)
 
 
-class StaticGate:
+class StaticAuthenticator:
     """A static authenticator; tests add access keys to `keys` and tokens to `callers`."""
 
     def __init__(self, env: Env, credentials: RootCredentials) -> None:
@@ -70,7 +70,7 @@ class StaticGate:
     async def identify(self, token: str) -> Identity:
         if token in self.callers:
             return self.callers[token]
-        verified = unseal({self._key.print: self._key}, token)
+        verified = decrypt_identity({self._key.fingerprint: self._key}, token)
         if self._env.wall_us() >= verified.expires_us:
             raise Refused("ExpiredToken", "the token has expired")
         admin = "ResellerAdmin" in verified.roles

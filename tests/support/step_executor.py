@@ -1,4 +1,4 @@
-"""Sequential execution of the steps from `reconcile.steps` on a hypervisor.
+"""Sequential execution of the steps from `reconcile.plan_steps` on a hypervisor.
 
 A failed step is recorded as that server's fault and does not block other servers. A guest gets one
 shutdown request and is powered off if it does not stop in time.
@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 
 from computed.agent import reconcile
-from computed.agent.reconcile import Step, steps
+from computed.agent.reconcile import Step, plan_steps
 from computed.contract import DesiredHostState, Hypervisor, Observed
 from core.errors import NotFound, RingstackError
 
@@ -34,7 +34,7 @@ class StepExecutor:
 
     async def pass_once(self, desired: DesiredHostState) -> int:
         """Run one reconcile pass and return the number of planned steps."""
-        planned = steps(desired, await self._hypervisor.observe(), self.done)
+        planned = plan_steps(desired, await self._hypervisor.observe(), self.done)
         failed: set[str] = set()
         self.faults = {}
         for step in planned:

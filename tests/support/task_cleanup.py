@@ -10,7 +10,7 @@ ROUNDS = 40
 ROUND_S = 0.25
 
 
-async def end_all(database: Database) -> None:
+async def cancel_tasks_and_close(database: Database) -> None:
     """Cancel all other tasks and close the database.
 
     Cancellation is repeated, because `wait_for` can lose it in Python 3.11.

@@ -11,9 +11,9 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from apid.storage import account_in
+from apid.storage import get_account_usage
 from authd.tables import project
-from computed.agent.meters import LinkedMeterApi, Meters
+from computed.agent.meters import Meters, MetricApiClient
 from computed.agent.outbox import Outbox
 from core.auth.policy import Policy
 from core.sql import rows
@@ -33,7 +33,7 @@ from meterd.samples import api as samples
 from meterd.service import Service
 from meterd.tables import alarm
 from tests.model.memory_store import MemoryStore
-from tests.support.compute_harness import PROJECTS, NearLink
+from tests.support.compute_harness import PROJECTS, InProcessLink
 from tests.support.identity_harness import Reply
 from tests.support.local_cluster import POLICIES
 from tests.support.orchestration_harness import OrchestrationHarness
@@ -41,15 +41,15 @@ from tests.support.orchestration_harness import OrchestrationHarness
 KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)
 
 
-class MeterLink(NearLink):
+class MeterLink(InProcessLink):
     """A host's service link to the in-process Metric API."""
 
-    def __init__(self, harness: MeterSite, host: str) -> None:
+    def __init__(self, harness: TelemetryHarness, host: str) -> None:
         super().__init__(harness, host)
         self.app = harness.apps["/metric"]
 
 
-class MeterSite(OrchestrationHarness):
+class TelemetryHarness(OrchestrationHarness):
     """A harness whose `metric` calls the Metric API and `alarming` the Alarming API."""
 
     def __init__(self, directory: Path) -> None:
@@ -65,15 +65,20 @@ class MeterSite(OrchestrationHarness):
             LocalMeasures(self.points),
             self.service.apps,
             self.roles_of,
-            choices=directory / "policy",
-            account_of=partial(account_in, self.objects),
+            policy_dir=directory / "policy",
+            account_of=partial(get_account_usage, self.objects),
         )
         self.choose()
         self.run(metrics.prepare(self.meterd))
         events.subscribe(self.meterd)
         self.record = UsageRecorder(self.meterd)
         self.record.subscribe()
-        for make in (metrics.create_app, alarms.create_app, prometheus.make_app, samples.make_app):
+        for make in (
+            metrics.create_app,
+            alarms.create_app,
+            prometheus.create_app,
+            samples.create_app,
+        ):
             app = make(self.meterd, self.app._authenticate, "http://cloud.test:5000")
             self.apps[app.prefix] = app
             self.service.apps.add(app)
@@ -102,7 +107,7 @@ class MeterSite(OrchestrationHarness):
         """Return a host's meter agent, which has already fetched its configuration."""
         if host not in self.meters:
             outbox = Outbox(self.directory / f"{host}.meters", 1)
-            api = LinkedMeterApi(MeterLink(self, host), host)
+            api = MetricApiClient(MeterLink(self, host), host)
             read_statistics = self.fakes[host].statistics
             self.meters[host] = Meters(self.env, host, read_statistics, api, outbox, KEY)
             self.run(self.meters[host].send())

@@ -23,7 +23,7 @@ RESULT = re.compile(
 Section = Mapping[str, object]
 
 
-class Reachable(Protocol):
+class CloudCredentials(Protocol):
     """A cloud that provides administrator credentials."""
 
     @property
@@ -32,7 +32,9 @@ class Reachable(Protocol):
         ...
 
 
-def configuration(cloud: Reachable, workspace: Path, *services: str, **sections: Section) -> str:
+def configuration(
+    cloud: CloudCredentials, workspace: Path, *services: str, **sections: Section
+) -> str:
     """Return a tempest.conf with dynamic credentials, the services and extra settings.
 
     In section names, `_feature_enabled` is converted to `-feature-enabled`.

@@ -18,7 +18,7 @@ STAMP = "installed"
 
 
 @contextlib.contextmanager
-def alone() -> Iterator[None]:
+def install_lock() -> Iterator[None]:
     """Hold the machine-wide installation lock."""
     with LOCK.open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -43,7 +43,7 @@ def debian(missing: Callable[[], set[str]]) -> None:
     """Install the Debian packages that `missing` returns, if any."""
     if not missing():
         return
-    with alone():
+    with install_lock():
         packages = missing()  # Another worker may have installed them meanwhile.
         if packages:
             run("apt-get", "update", "-qq")
@@ -57,7 +57,7 @@ def go(directory: Path, module: str, release: str = "local") -> Path:
     """
     binary = directory / module.partition("@")[0].rpartition("/")[2]
     if not binary.exists():
-        with alone(), tempfile.TemporaryDirectory() as sources:
+        with install_lock(), tempfile.TemporaryDirectory() as sources:
             if not binary.exists():
                 downloaded = json.loads(run("go", "mod", "download", "-json", module))["Dir"]
                 run("cp", "--recursive", f"{downloaded}/.", sources)
@@ -72,7 +72,7 @@ def environment(directory: Path, *packages: str) -> Path:
     stamp = directory / STAMP
     requirements = "\n".join(packages)
     if not stamp.exists() or stamp.read_text() != requirements:
-        with alone():
+        with install_lock():
             if not stamp.exists() or stamp.read_text() != requirements:
                 venv.create(directory, with_pip=True, clear=True)
                 run(directory / "bin" / "pip", "install", "--quiet", *packages)

@@ -23,7 +23,7 @@ SSH = ("-q", "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/nu
 PORT = 7100
 
 
-class Machines:
+class TwoNodeLab:
     """The node `alpha`, which serves the APIs, and `beta`, which joined it.
 
     Each is a network namespace with its own libvirtd.
@@ -31,10 +31,11 @@ class Machines:
 
     def __init__(self, root: Path, *, alone: bool = False) -> None:
         """Start alpha. With `alone`, it has default settings and beta does not join."""
-        with tool_install.alone():
+        with tool_install.install_lock():
             compute_prerequisites.install()
             guest_image.install_tools()
-            guest_image.image()  # Build it here, since the namespaces have no package access.
+            # Build it here, since the namespaces have no package access.
+            guest_image.ensure_image()
         self.root = root
         self.network = Network()
         self.network.start()
@@ -96,7 +97,7 @@ class Machines:
         done = self.alpha.run("ssh", *SSH, *key, f"root@{address}", command, check=False)
         return done.stdout.strip()
 
-    def machines_of_beta(self) -> list[str]:
+    def guests_on_beta(self) -> list[str]:
         """Return the log file names of the guests that beta's libvirtd still has."""
         return [path.name for path in (self.beta.data / "compute" / "m").glob("*.log")]
 

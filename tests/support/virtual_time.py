@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from sim.env import SimEnv
-from sim.faults import Faults, quiet
+from sim.faults import Faults, no_faults
 from sim.loop import SimLoop
 from sim.net import Net
 
@@ -35,9 +35,9 @@ def run(
     loop = SimLoop()
     asyncio.set_event_loop(loop)
     try:
-        result = loop.run_until_complete(work(World(loop, seed, faults or quiet())))
+        result = loop.run_until_complete(work(World(loop, seed, faults or no_faults())))
         assert not loop.failures, loop.failures[0]
         return result
     finally:
-        loop.end()
+        loop.shut_down()
         asyncio.set_event_loop(None)

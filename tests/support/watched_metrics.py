@@ -14,7 +14,7 @@ from core.sql import rows
 from meterd import tables
 from meterd.contract import Incoming
 from tests.support.alarm_definitions import METRIC
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 
 POLICY = {"archive_policy_name": "medium"}
 MINUTE_NS = 60 * 10**9
@@ -28,7 +28,7 @@ class WatchedMetrics:
     If `failure` is set, the meter daemon raises it. `meanwhile` runs before each response.
     """
 
-    def __init__(self, harness: MeterSite) -> None:
+    def __init__(self, harness: TelemetryHarness) -> None:
         self.values: Sequence[float] = ()
         self.failure: RingstackError | None = None
         self.meanwhile: Callable[[], Awaitable[None]] | None = None
@@ -40,7 +40,7 @@ class WatchedMetrics:
         self._apps: dict[str, Any] = harness.service.apps._apps
         self._apps |= dict.fromkeys(("/metric", "/prometheus"), self)
         self._read = harness.points.read
-        harness.points.read = self._read_unless_away  # type: ignore[method-assign]
+        harness.points.read = self._read_or_fail  # type: ignore[method-assign]
 
     async def _rename(self, name: str) -> None:
         async with self._site.database.write() as db:
@@ -85,7 +85,7 @@ class WatchedMetrics:
         points = Incoming(times, list(map(float, self.values)), 86_400)
         await service.measures.write(dict.fromkeys(self._ids, points) if times else {})
 
-    async def _read_unless_away(self, *arguments: Any) -> Any:
+    async def _read_or_fail(self, *arguments: Any) -> Any:
         if self.failure is not None:
             raise self.failure
         return await self._read(*arguments)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from xdist.scheduler import LoadScopeScheduling
 
-SHARING = (
+GROUPED_BY_FILE = (
     "tests/api/",
     "tests/contract/",
     "tests/system/",
@@ -22,7 +22,7 @@ SHARING = (
 
 
 class ByFile(LoadScopeScheduling):
-    """A scheduler that assigns each file under `SHARING` to a single worker."""
+    """A scheduler that assigns each file under `GROUPED_BY_FILE` to a single worker."""
 
     def _split_scope(self, nodeid: str) -> str:
-        return nodeid.partition("::")[0] if nodeid.startswith(SHARING) else nodeid
+        return nodeid.partition("::")[0] if nodeid.startswith(GROUPED_BY_FILE) else nodeid

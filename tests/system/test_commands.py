@@ -17,9 +17,9 @@ import pytest
 import requests
 
 from cli.api_client import OpenStack
-from cli.cloud.default_resources import flavors, is_seeded
+from cli.cloud.default_resources import ensure_flavors, is_seeded
 from core.installation import Installation
-from tests.support.running_cloud import BIN, RunningCloud, kill, wait_gone
+from tests.support.running_cloud import BIN, RunningCloud, kill, wait_for_exit
 from tests.system.swift import Swift
 
 pytestmark = pytest.mark.slow
@@ -143,7 +143,7 @@ def test_cloud_counts_as_seeded_once_flavors_exist(cloud: RunningCloud) -> None:
     async def make() -> None:
         api = OpenStack(installation)
         await api.log_in()
-        await flavors(api)
+        await ensure_flavors(api)
 
     asyncio.run(make())
     assert asyncio.run(is_seeded(installation))
@@ -310,7 +310,7 @@ def test_terminated_benchmark_stops_its_cloud(tmp_path: Path) -> None:
                 pid = Installation(data).supervisor_pid()
         process.terminate()
         assert process.wait(60) == 128 + signal.SIGTERM
-    wait_gone(pid)
+    wait_for_exit(pid)
     assert not list(tmp_path.iterdir())
 
 
@@ -322,7 +322,7 @@ def test_killing_the_supervisor_stops_its_daemons(cloud: RunningCloud) -> None:
     kill(int(rows[0]["pid"]))
     cloud.up()
     for row in rows:
-        wait_gone(int(row["pid"]))
+        wait_for_exit(int(row["pid"]))
     with Swift(cloud) as swift:
         assert swift.get("c/left") == b"x" * 100_000
     # The last daemons may not have started yet.

@@ -8,20 +8,20 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.two_node_lab import Machines, until
+from tests.support.two_node_lab import TwoNodeLab, until
 
 COMPUTE, NETWORK = "/compute/v2.1", "/network/v2.0"
 BOOT_S = 300
 
 
 @pytest.fixture
-def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    machines = Machines(tmp_path_factory.mktemp("growth"), alone=True)
+def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoNodeLab]:
+    machines = TwoNodeLab(tmp_path_factory.mktemp("growth"), alone=True)
     yield machines
     machines.end()
 
 
-def boot_server(machines: Machines, name: str, host: str) -> str:
+def boot_server(machines: TwoNodeLab, name: str, host: str) -> str:
     """Boot a server on a host, wait until SSH works, and return its floating IP."""
     api, id_of = machines.api, machines.id_of
     request = {
@@ -45,7 +45,7 @@ def boot_server(machines: Machines, name: str, host: str) -> str:
 
 
 @pytest.mark.long
-def test_two_nodes_join_after_a_server_has_run(machines: Machines) -> None:
+def test_two_nodes_join_after_a_server_has_run(machines: TwoNodeLab) -> None:
     alpha, api = machines.alpha, machines.api
     keypair = api("POST", f"{COMPUTE}/os-keypairs", {"keypair": {"name": "operator"}})["keypair"]
     (machines.root / "key").write_text(keypair["private_key"])

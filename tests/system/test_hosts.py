@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.two_node_lab import Machines, until
+from tests.support.two_node_lab import TwoNodeLab, until
 
 pytestmark = pytest.mark.slow
 COMPUTE, NETWORK = "/compute/v2.1", "/network/v2.0"
@@ -15,14 +15,14 @@ SERVERS = f"{COMPUTE}/servers"
 
 
 @pytest.fixture
-def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    lab = Machines(tmp_path_factory.mktemp("two"))
+def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoNodeLab]:
+    lab = TwoNodeLab(tmp_path_factory.mktemp("two"))
     yield lab
     lab.end()
 
 
 @pytest.mark.long
-def test_server_survives_the_loss_of_its_host(machines: Machines) -> None:
+def test_server_survives_the_loss_of_its_host(machines: TwoNodeLab) -> None:
     """The server boots on beta, is reached through alpha's router, and keeps its flushed data."""
     api, id_of = machines.api, machines.id_of
     key = api("POST", f"{COMPUTE}/os-keypairs", {"keypair": {"name": "me"}})["keypair"]
@@ -61,6 +61,6 @@ def test_server_survives_the_loss_of_its_host(machines: Machines) -> None:
 
     machines.network.plug(1)
     assert "service set --up beta nova-compute" in machines.beta.command("up", "--detach")
-    until(lambda: machines.machines_of_beta() == machines.taps_of_beta() == [], "beta's tidying")
+    until(lambda: machines.guests_on_beta() == machines.taps_of_beta() == [], "beta's tidying")
     assert json.loads(machines.beta.command("volume", "exports", "--json")) == []
     assert machines.ssh(address, "cat /root/word") == "kept"

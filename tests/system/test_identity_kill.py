@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import requests
 
-from tests.support.running_cloud import RunningCloud, kill, wait_gone
+from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 
 KILLS = 3
 LOGIN_AGAIN_S = 3.0
@@ -118,7 +118,7 @@ def test_killing_the_identity_service_under_load(cloud: RunningCloud) -> None:
         time.sleep(0.5)
         victim = cloud.pid("apid")
         kill(victim)
-        wait_gone(victim)
+        wait_for_exit(victim)
         began = started_again(cloud, victim)
         while True:
             try:
@@ -150,7 +150,7 @@ def test_revocation_survives_a_kill(cloud: RunningCloud) -> None:
     for victim in ("apid", "proxy-0"):
         pid = cloud.pid(victim)
         kill(pid)
-        wait_gone(pid)
+        wait_for_exit(pid)
         began = started_again(cloud, pid, victim)
         status = store_status(url, headers)
         # The proxy learns of apid's last acknowledged revocation within a second. A new proxy

@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from tests.support.running_cloud import BIN, RunningCloud, kill, wait_gone
+from tests.support.running_cloud import BIN, RunningCloud, kill, wait_for_exit
 from tests.system.swift import Swift
 
 pytestmark = pytest.mark.slow
@@ -62,7 +62,7 @@ def test_acknowledged_writes_are_readable_right_after_a_kill(cloud: RunningCloud
                     assert swift.get(path) == content
 
         retried(read_back)
-        wait_gone(before)
+        wait_for_exit(before)
     deadline = time.monotonic() + 20
     while True:
         rows = {row["name"]: row for row in cloud.processes()}

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from cli.api_client import OpenStack
-from cli.api_client import until as appears
+from cli.api_client import poll_until as appears
 from cli.cluster.node import servers_on
 from core.auth import keyring
 from core.installation import Installation
-from sim.commands.check_plane import process
+from sim.commands.check_plane import run_module
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.system.swift import Swift
 
@@ -96,7 +96,7 @@ def test_machines_join_serve_and_are_removed(keeper: RunningCloud, tmp_path: Pat
             assert other.get("c/alpha") == b"x" * 50_000
             assert swift.names("c") == ["alpha", "before", "beta", "gamma"]
         assert [row["up"] for row in nodes(gamma).values()] == [True] * 3
-        for path in keyring.numbered(Installation(beta.data).object_keys).values():
+        for path in keyring.key_paths(Installation(beta.data).object_keys).values():
             path.unlink()  # Simulate a cluster that predates object encryption.
         assert "use node alpha" in refused(beta, "encryption-key", "rotate")
         keeper.command("encryption-key", "rotate")
@@ -159,7 +159,7 @@ def test_node_with_servers_is_removed_only_if_declared_lost(
 
         await appears(placed, "the server", 60)
 
-    with process("computed.fakehost", installation, "--host", "beta"):
+    with run_module("computed.fakehost", installation, "--host", "beta"):
         asyncio.run(boot())
         assert "beta has 1 server" in refused(keeper, "node", "remove", "beta")
     keeper.down()

@@ -19,7 +19,7 @@ from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent.dnsmasq import ROOT
 from tests.support import tool_install
-from tests.support.running_cloud import RunningCloud, kill, wait_gone
+from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 from tests.system.test_servers import PATIENCE_S, host_is_up, until
 from tests.system.test_volume_device import credentials
 
@@ -38,7 +38,7 @@ WRITE = (
 
 @pytest.fixture
 def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
-    with tool_install.alone():
+    with tool_install.install_lock():
         compute_prerequisites.install()
         guest_image.install_tools()
     running = RunningCloud(tmp_path / "data")
@@ -93,7 +93,7 @@ def cut_power(cloud: RunningCloud) -> None:
     pids = [int(row["pid"]) for row in cloud.processes()]
     for name in list_namespaces(prefix):
         pids += map(int, subprocess.check_output(["ip", "netns", "pids", name]).split())
-    for end in (kill, wait_gone):
+    for end in (kill, wait_for_exit):
         for pid in pids:
             end(pid)
     for name in list_namespaces(prefix):

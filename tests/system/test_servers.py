@@ -17,7 +17,7 @@ from keystoneauth1.exceptions import ClientException
 from openstack.exceptions import SDKException
 
 from cli.cloud import compute_prerequisites
-from cli.demo.server import show_server
+from cli.demo.server import run_server_demo
 from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
@@ -36,7 +36,7 @@ LATER = {"network", "blockd"}  # These victims are tested only in the long suite
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """Provide a cloud that runs guests, with its default seeded resources."""
-    with tool_install.alone():
+    with tool_install.install_lock():
         compute_prerequisites.install()
         guest_image.install_tools()
     running = RunningCloud(tmp_path_factory.mktemp("guests") / "data")
@@ -83,7 +83,7 @@ def machines(cloud: RunningCloud) -> list[str]:
 def test_server_demo_runs_and_cleans_up(cloud: RunningCloud, tmp_path: Path) -> None:
     """The demo covers boot, SSH by floating IP, a volume, a snapshot and a screenshot."""
     picture = tmp_path / "screen.png"
-    asyncio.run(show_server(Installation(cloud.data), picture))
+    asyncio.run(run_server_demo(Installation(cloud.data), picture))
     assert picture.read_bytes().startswith(PNG)
     assert openstack_json(cloud, "server", "list") == []
     assert openstack_json(cloud, "volume", "list", "--all-projects") == []

@@ -20,7 +20,7 @@ import pytest
 
 from tests.support import nbd_tools, postgres
 from tests.support.nbd_tools import nbdsh, run
-from tests.support.running_cloud import RunningCloud, differences, kill, wait_gone
+from tests.support.running_cloud import RunningCloud, differences, kill, wait_for_exit
 from tests.support.two_node_lab import until
 
 pytestmark = [
@@ -98,7 +98,7 @@ def credentials(cloud: RunningCloud) -> dict[str, str]:
 def kill_daemon(cloud: RunningCloud, name: str) -> None:
     pid = cloud.pid(name)
     kill(pid)
-    wait_gone(pid)
+    wait_for_exit(pid)
 
 
 def working_in(directory: Path) -> list[int]:
@@ -295,7 +295,7 @@ def test_synced_data_survives_killing_nbdfuse(cloud: RunningCloud, tmp_path: Pat
     run("sync", "-f", device.where)
     (device.where / "open").write_bytes(bytes(100_000))
     kill(before["pid"])
-    wait_gone(before["pid"])
+    wait_for_exit(before["pid"])
     run("umount", "-l", device.where)
     deadline = time.monotonic() + 20
     while device.path in run("losetup", "-a") and time.monotonic() < deadline:
@@ -360,7 +360,7 @@ def test_killed_database_stays_consistent(cloud: RunningCloud, tmp_path: Path) -
     for process in working_in(data):
         kill(process)
     for process in working_in(data):
-        wait_gone(process)
+        wait_for_exit(process)
     bench.wait(60)
     # Without a reaper the dead process stays a zombie, which PostgreSQL considers alive.
     for lock in (data / "postmaster.pid", device.where / ".s.PGSQL.5432.lock"):

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from dashboard.request_context import PageRequest, raise_for_status
 
 SERVICE = "The operator API"
-TOP = "/operate/v1"
+API_PATH = "/operate/v1"
 
 
 class State(NamedTuple):
@@ -39,7 +39,7 @@ async def call_api(context: PageRequest, method: str, path: str, body: Any = Non
     Raises:
         RingstackError: The call failed. The message is the service's.
     """
-    return raise_for_status(SERVICE, await context.call_api(method, TOP + path, body)).body
+    return raise_for_status(SERVICE, await context.call_api(method, API_PATH + path, body)).body
 
 
 class Outage(NamedTuple):
@@ -66,7 +66,9 @@ def find_outages(devices: Sequence[dict[str, Any]]) -> list[Outage]:
                 )
             )
         else:
-            outages += [Outage(device["name"], False, 1, device["missing"]) for device in unavailable]
+            outages += [
+                Outage(device["name"], False, 1, device["missing"]) for device in unavailable
+            ]
     return outages
 
 

@@ -11,17 +11,19 @@ from dashboard.render import show
 from dashboard.request_context import PageRequest
 
 HYPERVISORS = "/compute/v2.1/os-hypervisors/detail"
-REQUESTS = 10
+SLOW_REQUESTS_MAX = 10
 
 
 async def nodes(context: PageRequest) -> Response:
     """Render the node list, omitting hypervisor data if the compute API fails."""
     node_report, slow, hypervisors = await asyncio.gather(
         call_api(context, "GET", "/nodes"),
-        call_api(context, "GET", f"/requests?limit={REQUESTS}"),
+        call_api(context, "GET", f"/requests?limit={SLOW_REQUESTS_MAX}"),
         context.call_api("GET", HYPERVISORS),
     )
-    hosts: list[dict[str, Any]] = hypervisors.body["hypervisors"] if hypervisors.status == 200 else []
+    hosts: list[dict[str, Any]] = (
+        hypervisors.body["hypervisors"] if hypervisors.status == 200 else []
+    )
     return await show(
         context,
         "nodes.html",

@@ -29,7 +29,8 @@ async def request(context: PageRequest) -> Response:
     if not request_id:
         return login.redirect(f"{PREFIX}/nodes")
     body, ring = await asyncio.gather(
-        call_api(context, "GET", f"/requests/{quote(request_id, safe='')}"), call_api(context, "GET", "/ring")
+        call_api(context, "GET", f"/requests/{quote(request_id, safe='')}"),
+        call_api(context, "GET", "/ring"),
     )
     disks = {device["id"]: device["name"] for device in ring["ring"]["devices"]}
     trace = body["request"]

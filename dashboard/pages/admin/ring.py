@@ -39,13 +39,13 @@ async def ring(context: PageRequest) -> Response:
         headline=headline(ring_state),
         drawing=ring_chart.ring(placement),
         circles_named=names,
-        zones=grouped(ring_state["devices"]),
+        zones=group_by_node(ring_state["devices"]),
         states=STATES,
         fill=usage_percent,
     )
 
 
-def grouped(devices: list[dict[str, Any]]) -> list[tuple[int, str, list[dict[str, Any]]]]:
+def group_by_node(devices: list[dict[str, Any]]) -> list[tuple[int, str, list[dict[str, Any]]]]:
     """Group devices by zone and node."""
 
     def location_key(device: dict[str, Any]) -> tuple[int, int, str]:
@@ -79,7 +79,7 @@ async def change(context: PageRequest, message: str = "") -> Response:
     )
 
 
-async def _staged(context: PageRequest, method: str, path: str, body: Any = None) -> Response:
+async def _stage_change(context: PageRequest, method: str, path: str, body: Any = None) -> Response:
     """Stage a change and redirect to the plan, or show the error next to the form."""
     try:
         await call_api(context, method, path, body)
@@ -98,7 +98,7 @@ async def add_device(context: PageRequest) -> Response:
     if is_number(context.field("zone")):
         device["zone"] = int(context.field("zone"))
     device["weight"] = _number(context.field("weight") or "100")
-    return await _staged(context, "POST", "/ring/devices", {"device": device})
+    return await _stage_change(context, "POST", "/ring/devices", {"device": device})
 
 
 async def change_device(context: PageRequest) -> Response:
@@ -109,11 +109,11 @@ async def change_device(context: PageRequest) -> Response:
     )
     if action == "weigh":
         body = {"device": {"weight": _number(context.field("weight"))}}
-        return await _staged(context, "PATCH", path, body)
+        return await _stage_change(context, "PATCH", path, body)
     if action == "remove":
-        return await _staged(context, "DELETE", path)
+        return await _stage_change(context, "DELETE", path)
     if action == "replace":
-        return await _staged(context, "POST", f"{path}/replace", {})
+        return await _stage_change(context, "POST", f"{path}/replace", {})
     raise Refused("BadAction", "Unknown action.")
 
 
@@ -130,7 +130,9 @@ async def ring_action(context: PageRequest) -> Response:
     action = context.path_params["action"]
     if action == "apply":
         try:
-            await call_api(context, "POST", "/ring/apply", {"staged": context.form.get("staged", [])})
+            await call_api(
+                context, "POST", "/ring/apply", {"staged": context.form.get("staged", [])}
+            )
         except RingstackError as error:
             if error.code == "LogIn":
                 raise

@@ -10,19 +10,25 @@ from urllib.parse import quote, unquote, urlencode
 from core.errors import NotFound, Refused, RingstackError
 from core.http.message import Response
 from dashboard import login
+from dashboard.pages.compute.servers import API_PATH as COMPUTE
 from dashboard.pages.compute.servers import SERVICE as COMPUTE_SERVICE
-from dashboard.pages.compute.servers import TOP as COMPUTE
 from dashboard.pages.compute.servers import VERSION as COMPUTE_VERSION
 from dashboard.pages.compute.servers import State
-from dashboard.pages.identity.client import Directory
+from dashboard.pages.identity.client import IdentityClient
 from dashboard.render import show
-from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status, reason_of
+from dashboard.request_context import (
+    PREFIX,
+    PageRequest,
+    delete_each,
+    error_message_of,
+    raise_for_status,
+)
 
 SERVICE = "The image service"
-TOP = "/image/v2/images"
+API_PATH = "/image/v2/images"
 ROWS_MAX = 100
-PATCH = {"content-type": "application/openstack-images-v2.1-json-patch"}
-OCTETS = {"content-type": "application/octet-stream"}
+PATCH_HEADERS = {"content-type": "application/openstack-images-v2.1-json-patch"}
+UPLOAD_HEADERS = {"content-type": "application/octet-stream"}
 FORMAT_BY_EXTENSION = {  # Disk format by file extension. Distributions use .img for qcow2.
     "img": "qcow2",
     **{name: name for name in ("qcow2", "raw", "iso", "vmdk", "vdi", "vhd", "vhdx")},
@@ -36,8 +42,8 @@ STATES = {
     "importing": State("Importing", "move", is_transient=True),
     "deactivated": State("Deactivated", "off"),
 }
-COPIED = re.compile(r"Copied (\d+) of (\d+) MiB")
-PROJECT = re.compile(r"[0-9a-f]{32}")
+PROGRESS_MESSAGE = re.compile(r"Copied (\d+) of (\d+) MiB")
+PROJECT_ID = re.compile(r"[0-9a-f]{32}")
 
 
 def state_of(image: dict[str, Any]) -> State:
@@ -59,9 +65,9 @@ def infer_name_and_format(url: str) -> tuple[str, str]:
 
 
 async def _call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
-    headers = PATCH if method == "PATCH" else None
+    headers = PATCH_HEADERS if method == "PATCH" else None
     return raise_for_status(
-        SERVICE, await context.call_api(method, TOP + path, body, headers=headers)
+        SERVICE, await context.call_api(method, API_PATH + path, body, headers=headers)
     ).body
 
 
@@ -82,9 +88,12 @@ async def images(context: PageRequest) -> Response:
     query = urlencode({name: value for name, value in params.items() if value})
     extra_query = "visibility=public" if is_admin else "visibility=shared&member_status=pending"
     listing, extra_listing = await asyncio.gather(
-        _call_api(context, "GET", f"?{query}"), _call_api(context, "GET", f"?{extra_query}&limit={ROWS_MAX}")
+        _call_api(context, "GET", f"?{query}"),
+        _call_api(context, "GET", f"?{extra_query}&limit={ROWS_MAX}"),
     )
-    foreign_images = [image_info for image_info in extra_listing["images"] if image_info["owner"] != project_id]
+    foreign_images = [
+        image_info for image_info in extra_listing["images"] if image_info["owner"] != project_id
+    ]
     listed = listing["images"] + (foreign_images if is_admin and not params["marker"] else [])
     rows = [(image_info, state_of(image_info)) for image_info in listed]
     return await show(
@@ -101,7 +110,9 @@ async def new_image(context: PageRequest, message: str = "") -> Response:
     """Render the forms that create an image from a URL or a file."""
     form = {name: context.field(name) for name in ("name", "url", "format")}
     status = 400 if message else 200
-    return await show(context, "new-image.html", status, message=message, formats=FORMATS, form=form)
+    return await show(
+        context, "new-image.html", status, message=message, formats=FORMATS, form=form
+    )
 
 
 async def create_image(context: PageRequest) -> Response:
@@ -129,16 +140,16 @@ async def create_image(context: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         if image_id:
-            await context.call_api("DELETE", f"{TOP}/{image_id}")
+            await context.call_api("DELETE", f"{API_PATH}/{image_id}")
         return await new_image(context, error.message)
     return login.redirect(image_url(image_id))
 
 
 async def upload_file(context: PageRequest) -> Response:
     """Stream image data from the browser's upload script to the image service."""
-    path = f"{TOP}/{quote(context.path_params['image'], safe='')}/file"
-    reply = await context.call_api("PUT", path, context.request.body, headers=OCTETS)
-    message = "" if reply.status < 300 else reason_of(reply.body)
+    path = f"{API_PATH}/{quote(context.path_params['image'], safe='')}/file"
+    reply = await context.call_api("PUT", path, context.request.body, headers=UPLOAD_HEADERS)
+    message = "" if reply.status < 300 else error_message_of(reply.body)
     return Response(reply.status, [("Content-Type", "text/plain; charset=utf-8")], message.encode())
 
 
@@ -148,11 +159,13 @@ async def image(context: PageRequest, message: str = "") -> Response:
     image_info = await _call_api(context, "GET", f"/{image_id}")
     state, tasks, members, users = state_of(image_info), [], [], {}
     if image_info["status"] in {"active", "deactivated"}:
-        members, users = await asyncio.gather(_members(context, image_info), _users(context, image_id))
+        members, users = await asyncio.gather(
+            _members(context, image_info), _dependents(context, image_id)
+        )
     else:
         tasks = (await _call_api(context, "GET", f"/{image_id}/tasks"))["tasks"]
     task_message = tasks[0]["message"] if tasks else ""
-    copied = COPIED.fullmatch(task_message)
+    copied = PROGRESS_MESSAGE.fullmatch(task_message)
     return await show(
         context,
         "image.html",
@@ -172,13 +185,13 @@ async def image(context: PageRequest, message: str = "") -> Response:
 async def _members(context: PageRequest, image_info: dict[str, Any]) -> list[dict[str, Any]]:
     if image_info["visibility"] != "shared":
         return []
-    members: list[dict[str, Any]] = (await _call_api(context, "GET", f"/{image_info['id']}/members"))[
-        "members"
-    ]
+    members: list[dict[str, Any]] = (
+        await _call_api(context, "GET", f"/{image_info['id']}/members")
+    )["members"]
     return members
 
 
-async def _users(context: PageRequest, image_id: str) -> dict[str, list[dict[str, Any]]]:
+async def _dependents(context: PageRequest, image_id: str) -> dict[str, list[dict[str, Any]]]:
     """Return the project's servers and volumes that were created from an image."""
     volume_query = urlencode({"glance_metadata": str({"image_id": image_id}), "limit": ROWS_MAX})
     servers, volumes = await asyncio.gather(
@@ -198,7 +211,7 @@ async def act(context: PageRequest) -> Response:
     action, image_id = context.path_params["action"], quote(context.path_params["image"], safe="")
     try:
         if action == "share":
-            member = await _project(context, context.field("project").strip())
+            member = await _resolve_project(context, context.field("project").strip())
             await _call_api(context, "POST", f"/{image_id}/members", {"member": member})
         elif action == "unshare":
             members = context.form.get("member", [])
@@ -225,17 +238,17 @@ async def act(context: PageRequest) -> Response:
     return login.redirect(image_url(context.path_params["image"]))
 
 
-async def _project(context: PageRequest, name_or_id: str) -> str:
+async def _resolve_project(context: PageRequest, name_or_id: str) -> str:
     """Resolve a project name or ID to an ID, or raise Refused.
 
     Names of other projects resolve only for users with permission to list projects.
     """
-    user_projects = await login.projects_of(context, context.session)
+    user_projects = await login.list_projects(context, context.session)
     matches = [project["id"] for project in user_projects if project["name"] == name_or_id]
-    if matches or PROJECT.fullmatch(name_or_id):
+    if matches or PROJECT_ID.fullmatch(name_or_id):
         return str(matches[0]) if matches else name_or_id
     try:
-        identity = Directory(context, context.session.token)
+        identity = IdentityClient(context, context.session.token)
         listed = await identity.request("GET", f"/projects?{urlencode({'name': name_or_id})}")
         return str(listed["projects"][0]["id"])
     except (Refused, IndexError):
@@ -253,7 +266,7 @@ async def delete(context: PageRequest) -> Response:
         for image_id in selected:
             image_info = await _call_api(context, "GET", f"/{quote(image_id, safe='')}")
             items.append((image_info["id"], image_info["name"] or image_info["id"]))
-            users = await _users(context, image_info["id"])
+            users = await _dependents(context, image_info["id"])
             dependents[image_info["id"]] = [
                 f"{kind} {resource['name'] or resource['id']} was created from it and is "
                 "not deleted"
@@ -269,6 +282,7 @@ async def delete(context: PageRequest) -> Response:
             dependents=dependents,
         )
     await delete_each(
-        selected, lambda selected_id: _call_api(context, "DELETE", f"/{quote(selected_id, safe='')}")
+        selected,
+        lambda selected_id: _call_api(context, "DELETE", f"/{quote(selected_id, safe='')}"),
     )
     return login.redirect(f"{PREFIX}/images")

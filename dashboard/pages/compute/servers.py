@@ -15,14 +15,14 @@ from dashboard.request_context import PREFIX, PageRequest, delete_each, is_numbe
 
 SERVICE, NETWORK, IMAGE = "The compute service", "The network service", "The image service"
 VOLUMES = "The block storage service"
-TOP = "/compute/v2.1"
+API_PATH = "/compute/v2.1"
 VERSION = {"OpenStack-API-Version": "compute 2.79"}
 ROWS_MAX = 100
 FIELDS = ("name", "image", "flavor", "network", "key", "public_key", "outside")
-LINES = 25  # Console log lines to show.
+LOG_LINES = 25  # Console log lines to show.
 LOG_CHARS = 20_000  # Limit on those lines, because a server may write without newlines.
 # ECMA-48 escape sequences, title sequences and control characters other than tab and newline.
-CONTROLS = re.compile(
+CONTROL_SEQUENCES = re.compile(
     r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?"
     r"|\x1b[ -/]*[0-~]?|[\0-\x08\x0b-\x1f\x7f]"
 )
@@ -92,7 +92,11 @@ def disks_of(
     """Return a server's volumes, taking names and devices from `volumes` if listed."""
     disks_by_id = {}
     for volume in volumes:
-        devices = (attachment["device"] for attachment in volume["attachments"] if attachment["server_id"] == server["id"])
+        devices = (
+            attachment["device"]
+            for attachment in volume["attachments"]
+            if attachment["server_id"] == server["id"]
+        )
         change = "attaching" if volume["status"] in {"reserved", "attaching"} else ""
         change = "detaching" if volume["id"] == detaching_id else change
         disks_by_id[volume["id"]] = Disk(
@@ -102,25 +106,25 @@ def disks_of(
     return [disks_by_id.get(volume_id) or Disk(volume_id, volume_id) for volume_id in attached_ids]
 
 
-def detaching(context: PageRequest, volume_id: str) -> str:
+def detach_query(context: PageRequest, volume_id: str) -> str:
     """Return the query string that makes a page wait for a volume to detach.
 
     No API reports a detach that is in progress or that the guest rejects.
     """
-    until_s = context.site.env.wall_us() // 1_000_000 + DETACH_S
+    until_s = context.console.env.wall_us() // 1_000_000 + DETACH_S
     return urlencode({"leaving": volume_id, "until": until_s})
 
 
-def leaving_of(context: PageRequest) -> str:
+def detaching_volume_id(context: PageRequest) -> str:
     """Return the ID of the volume that the page waits for, or ""; see `detaching`."""
     until_s = context.query.get("until", "")
-    is_waiting = is_number(until_s) and context.site.env.wall_us() < int(until_s) * 1_000_000
+    is_waiting = is_number(until_s) and context.console.env.wall_us() < int(until_s) * 1_000_000
     return context.query.get("leaving", "") if is_waiting else ""
 
 
 async def _call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
     return raise_for_status(
-        SERVICE, await context.call_api(method, TOP + path, body, headers=VERSION)
+        SERVICE, await context.call_api(method, API_PATH + path, body, headers=VERSION)
     ).body
 
 
@@ -149,12 +153,12 @@ def server_url(server_id: str) -> str:
     return f"{PREFIX}/server/{quote(server_id, safe='')}"
 
 
-async def _is_hostless(context: PageRequest) -> bool:
+async def _has_no_host(context: PageRequest) -> bool:
     """Return True if no compute host is available.
 
     If the query fails, return False so that the user can still try.
     """
-    reply = await context.call_api("GET", f"{TOP}/os-availability-zone", headers=VERSION)
+    reply = await context.call_api("GET", f"{API_PATH}/os-availability-zone", headers=VERSION)
     return reply.status == 200 and not any(
         zone["zoneState"]["available"] for zone in reply.body["availabilityZoneInfo"]
     )
@@ -165,7 +169,8 @@ async def servers(context: PageRequest) -> Response:
     after = context.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
     listing, hostless = await asyncio.gather(
-        _call_api(context, "GET", f"/servers/detail?limit={ROWS_MAX}{marker}"), _is_hostless(context)
+        _call_api(context, "GET", f"/servers/detail?limit={ROWS_MAX}{marker}"),
+        _has_no_host(context),
     )
     rows = [
         (server_info, state_of(server_info), addresses_of(server_info)[:1])
@@ -180,7 +185,7 @@ async def servers(context: PageRequest) -> Response:
 
 async def new_server(context: PageRequest, message: str = "") -> Response:
     """Render the server creation form, or a notice if no host is available."""
-    if await _is_hostless(context):
+    if await _has_no_host(context):
         return await show(
             context, "new-server.html", 400 if message else 200, message=message, hostless=True
         )
@@ -297,7 +302,10 @@ async def create_server(context: PageRequest) -> Response:
 
 async def _associate_floating_ip(context: PageRequest, server_id: str, network_id: str) -> None:
     """Associate a new floating IP with a server's first port."""
-    floating_ip = {"floating_network_id": network_id, "port_id": await first_port(context, server_id)}
+    floating_ip = {
+        "floating_network_id": network_id,
+        "port_id": await first_port(context, server_id),
+    }
     raise_for_status(
         NETWORK,
         await context.call_api("POST", "/network/v2.0/floatingips", {"floatingip": floating_ip}),
@@ -306,12 +314,12 @@ async def _associate_floating_ip(context: PageRequest, server_id: str, network_i
 
 async def _console_log_tail(context: PageRequest, server_id: str) -> str:
     """Return the end of a server's console log, or the error message on failure."""
-    body = {"os-getConsoleOutput": {"length": LINES}}
+    body = {"os-getConsoleOutput": {"length": LOG_LINES}}
     try:
         log = (await _call_api(context, "POST", f"/servers/{server_id}/action", body))["output"]
     except RingstackError as error:
         log = error.message
-    return CONTROLS.sub("", log[-LOG_CHARS:])
+    return CONTROL_SEQUENCES.sub("", log[-LOG_CHARS:])
 
 
 async def server(context: PageRequest, private_key: str = "") -> Response:
@@ -345,7 +353,7 @@ async def server(context: PageRequest, private_key: str = "") -> Response:
         addresses=addresses_of(server_info),
         outside=external_networks,
         ssh_address=addresses_of(server_info)[0][0] if has_floating_ip else "",
-        disks=disks_of(server_info, volumes, leaving_of(context)),
+        disks=disks_of(server_info, volumes, detaching_volume_id(context)),
         free=[volume for volume in volumes if volume["status"] == "available"],
         log=log,
         private_key=private_key,

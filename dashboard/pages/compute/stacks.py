@@ -156,6 +156,8 @@ async def delete(context: PageRequest) -> Response:
             (await call_api(context, "GET", _path(stack_id)))["stack"] for stack_id in selected
         ]
         items = [(stack_info["id"], stack_info["stack_name"]) for stack_info in selected_stacks]
-        return await show(context, "confirm-delete.html", kind="stack", items=items, plural="stacks")
+        return await show(
+            context, "confirm-delete.html", kind="stack", items=items, plural="stacks"
+        )
     await delete_each(selected, lambda stack_id: call_api(context, "DELETE", _path(stack_id)))
     return login.redirect(f"{PREFIX}/stacks")

@@ -14,7 +14,7 @@ SERVICE = "The identity service"
 PASSWORD_BYTES = 12
 
 
-class Directory(NamedTuple):
+class IdentityClient(NamedTuple):
     """Client for the users, groups, projects and roles that `token` can access."""
 
     visit: PageRequest
@@ -27,7 +27,7 @@ class Directory(NamedTuple):
         return raise_for_status(SERVICE, reply).body
 
 
-async def directory_of(context: PageRequest) -> Directory:
+async def identity_client(context: PageRequest) -> IdentityClient:
     """Return an Identity client with the widest scope available to the user.
 
     Administrators use their session token. Users with a role on their domain get a domain-scoped
@@ -35,21 +35,21 @@ async def directory_of(context: PageRequest) -> Directory:
     """
     session = context.session
     if session.is_admin:
-        return Directory(context, session.token)
+        return IdentityClient(context, session.token)
     identity = {"methods": ["token"], "token": {"id": session.token}}
     scope = {"domain": {"id": session.domain_id}}
     reply = await context.call_api("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
     token = reply.headers["x-subject-token"] if reply.status == 201 else session.token
-    return Directory(context, token)
+    return IdentityClient(context, token)
 
 
 def new_password(context: PageRequest) -> str:
     """Generate a random password without easily confused characters."""
-    random = context.site.env.random_bytes(PASSWORD_BYTES)
+    random = context.console.env.random_bytes(PASSWORD_BYTES)
     return base64.b32encode(random).decode().rstrip("=").lower()
 
 
-def proof_of(context: PageRequest, user: Mapping[str, Any], password: str) -> dict[str, str]:
+def login_details(context: PageRequest, user: Mapping[str, Any], password: str) -> dict[str, str]:
     """Return a user's login details, for display once."""
     identity = {"name": user["name"], "domain": user["domain_id"]}
     return {**identity, "password": password, "site": context.request.site}

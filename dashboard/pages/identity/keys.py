@@ -17,23 +17,25 @@ SERVICE = "The identity service"
 LIFETIMES_DAYS = {"a week": 7, "a month": 30, "a year": 365, "unlimited": 0}
 
 
-def _top(context: PageRequest) -> str:
+def _access_keys_path(context: PageRequest) -> str:
     return f"/identity/v3/users/{context.session.user_id}/credentials/OS-EC2"
 
 
-def _credentials(context: PageRequest) -> str:
+def _credentials_path(context: PageRequest) -> str:
     return f"/identity/v3/users/{context.session.user_id}/application_credentials"
 
 
-def _after(context: PageRequest, days: int) -> str:
+def _time_after(context: PageRequest, days: int) -> str:
     """Return the UTC time `days` from now in ISO 8601 format."""
-    now = dt.datetime.fromtimestamp(context.site.env.wall_us() / 1e6, dt.UTC)
+    now = dt.datetime.fromtimestamp(context.console.env.wall_us() / 1e6, dt.UTC)
     return f"{now + dt.timedelta(days=days):%Y-%m-%dT%H:%M:%S}"
 
 
 async def _list_access_keys(context: PageRequest) -> list[str]:
     """Return the user's access keys for the current project."""
-    listed = raise_for_status(SERVICE, await context.call_api("GET", _top(context))).body["credentials"]
+    listed = raise_for_status(
+        SERVICE, await context.call_api("GET", _access_keys_path(context))
+    ).body["credentials"]
     return [
         credential["access"]
         for credential in listed
@@ -52,11 +54,13 @@ async def keys(
     The secret of a newly created one is shown only once.
     """
     rows, reply = await asyncio.gather(
-        _list_access_keys(context), context.call_api("GET", _credentials(context))
+        _list_access_keys(context), context.call_api("GET", _credentials_path(context))
     )
     credentials, project_id = raise_for_status(SERVICE, reply).body, context.session.project_id
     project_credentials = [
-        entry for entry in credentials["application_credentials"] if entry["project_id"] == project_id
+        entry
+        for entry in credentials["application_credentials"]
+        if entry["project_id"] == project_id
     ]
     return await show(
         context,
@@ -67,17 +71,19 @@ async def keys(
         new_secret=new_key,
         credential=credential,
         lifetimes=list(LIFETIMES_DAYS),
-        soonest=_after(context, min(filter(None, LIFETIMES_DAYS.values()))),
+        soonest=_time_after(context, min(filter(None, LIFETIMES_DAYS.values()))),
         message=message,
         name=context.field("name") if message else "",
         site=context.object_site,
-        region=context.site.region,
+        region=context.console.region,
     )
 
 
 async def create_key(context: PageRequest) -> Response:
     """Create an S3 access key and show its secret."""
-    reply = await context.call_api("POST", _top(context), {"tenant_id": context.session.project_id})
+    reply = await context.call_api(
+        "POST", _access_keys_path(context), {"tenant_id": context.session.project_id}
+    )
     return await keys(context, raise_for_status(SERVICE, reply).body["credential"])
 
 
@@ -87,7 +93,9 @@ async def delete_key(context: PageRequest) -> Response:
     if names and context.field("sure") != "yes":
         return await _confirm_delete(context, names)
     for name in names:
-        raise_for_status(SERVICE, await context.call_api("DELETE", f"{_top(context)}/{name}"))
+        raise_for_status(
+            SERVICE, await context.call_api("DELETE", f"{_access_keys_path(context)}/{name}")
+        )
     return login.redirect(f"{PREFIX}/keys")
 
 
@@ -112,9 +120,9 @@ async def create_credential(context: PageRequest) -> Response:
         if not credential_spec["roles"]:
             raise Refused("NoRole", "Select at least one role.")
         if days:
-            credential_spec["expires_at"] = f"{_after(context, days)}Z"
+            credential_spec["expires_at"] = f"{_time_after(context, days)}Z"
         reply = await context.call_api(
-            "POST", _credentials(context), {"application_credential": credential_spec}
+            "POST", _credentials_path(context), {"application_credential": credential_spec}
         )
         created = raise_for_status(SERVICE, reply).body["application_credential"]
     except Refused as error:
@@ -128,7 +136,7 @@ async def delete_credential(context: PageRequest) -> Response:
     """Delete the selected application credentials."""
 
     async def end(credential_id: str) -> None:
-        path = f"{_credentials(context)}/{quote(credential_id, safe='')}"
+        path = f"{_credentials_path(context)}/{quote(credential_id, safe='')}"
         raise_for_status(SERVICE, await context.call_api("DELETE", path))
 
     await delete_each(context.form.get("credential", []), end)

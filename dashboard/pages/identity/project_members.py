@@ -10,18 +10,18 @@ from core.errors import NotFound, Refused, RingstackError
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.identity.client import (
-    Directory,
-    directory_of,
+    IdentityClient,
+    identity_client,
     is_forbidden,
+    login_details,
     new_password,
-    proof_of,
 )
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 ROWS_MAX = 100
-GRANT = re.compile(r"(projects|domains)/\w+/(users|groups)/\w+/roles/\w+")
-ROLES = {
+GRANT_PATH = re.compile(r"(projects|domains)/\w+/(users|groups)/\w+/roles/\w+")
+ROLE_DESCRIPTIONS = {
     "member": "read and write",
     "reader": "read-only",
     "manager": "same as member",
@@ -59,8 +59,11 @@ def roles_of(listed: list[dict[str, Any]]) -> dict[str, str]:
     """Map role names to descriptions, with the most commonly needed roles first."""
     names = {str(role["name"]) for role in listed}
     return {
-        name: ROLES.get(name, "")
-        for name in (*filter(names.__contains__, ROLES), *sorted(names - set(ROLES)))
+        name: ROLE_DESCRIPTIONS.get(name, "")
+        for name in (
+            *filter(names.__contains__, ROLE_DESCRIPTIONS),
+            *sorted(names - set(ROLE_DESCRIPTIONS)),
+        )
     }
 
 
@@ -72,7 +75,7 @@ async def project_members(
     Users without permission to list role assignments see only their own roles.
     """
     session = context.session
-    identity = await directory_of(context)
+    identity = await identity_client(context)
     project = {"id": session.project_id, "name": session.project_name}
     if context.path_params.get("project", session.project_id) != session.project_id:
         name = quote(context.path_params["project"], safe="")
@@ -116,7 +119,7 @@ async def add(context: PageRequest) -> Response:
 
     An unknown user is created, and the password is shown once.
     """
-    identity = await directory_of(context)
+    identity = await identity_client(context)
     project_id = context.path_params.get("project", context.session.project_id)
     new_login = None
     try:
@@ -127,7 +130,9 @@ async def add(context: PageRequest) -> Response:
         if context.field("kind") == "group":
             if context.field("password"):
                 raise Refused("UnusedPassword", "A group has no password. Clear that field.")
-            assignee_id = await _find_id(identity, "group", context.field("name"), project["domain_id"])
+            assignee_id = await _find_id(
+                identity, "group", context.field("name"), project["domain_id"]
+            )
             await _grant(identity, project_id, "group", assignee_id, role)
         else:
             new_login = await _add_user(identity, project, role)
@@ -142,7 +147,7 @@ async def add(context: PageRequest) -> Response:
 
 
 async def _add_user(
-    identity: Directory, project: dict[str, Any], role: str
+    identity: IdentityClient, project: dict[str, Any], role: str
 ) -> dict[str, str] | None:
     """Grant a role to a user, creating the user if necessary.
 
@@ -167,7 +172,7 @@ async def _add_user(
         except RingstackError:
             await identity.request("DELETE", f"/users/{user['id']}")
             raise
-        return proof_of(context, user, password)
+        return login_details(context, user, password)
     if context.field("password"):
         message = f"User {name} already exists. Leave the password field empty."
         raise Refused("HasAccount", message)
@@ -175,7 +180,7 @@ async def _add_user(
     return None
 
 
-async def _find_id(identity: Directory, kind: str, name: str, domain_id: str = "") -> str:
+async def _find_id(identity: IdentityClient, kind: str, name: str, domain_id: str = "") -> str:
     """Return the ID of a user, group or role by name, or raise NotFound."""
     filters = {"name": name, "domain_id": domain_id} if domain_id else {"name": name}
     matches = (await identity.request("GET", f"/{kind}s?{urlencode(filters)}"))[f"{kind}s"]
@@ -184,15 +189,17 @@ async def _find_id(identity: Directory, kind: str, name: str, domain_id: str = "
     return str(matches[0]["id"])
 
 
-async def _grant(identity: Directory, project_id: str, kind: str, assignee_id: str, role: str) -> None:
+async def _grant(
+    identity: IdentityClient, project_id: str, kind: str, assignee_id: str, role: str
+) -> None:
     await identity.request("PUT", f"/projects/{project_id}/{kind}s/{assignee_id}/roles/{role}")
 
 
 async def revoke_roles(context: PageRequest) -> Response:
     """Revoke the selected role assignments and return to the originating page."""
     selected = context.form.get("grant", [])
-    if not all(GRANT.fullmatch(grant_path) for grant_path in selected):
+    if not all(GRANT_PATH.fullmatch(grant_path) for grant_path in selected):
         raise Refused("BadGrant", "Only project and domain roles can be removed here.")
-    identity = await directory_of(context)
+    identity = await identity_client(context)
     await delete_each(selected, lambda grant_path: identity.request("DELETE", f"/{grant_path}"))
     return login.redirect(login.safe_redirect_target(context.field("back")))

@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 from core.errors import Refused, RingstackError
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.identity.client import SERVICE, directory_of, is_forbidden
+from dashboard.pages.identity.client import SERVICE, identity_client, is_forbidden
 from dashboard.pages.identity.project_members import ROWS_MAX, members_url
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, raise_for_status
@@ -51,7 +51,12 @@ RESOURCES = {
     ),
     "Objects": (Resource("bytes", "Object storage", "GB", GB),),
 }
-PAGE_OF = {"Servers": "servers", "Volumes": "volumes", "Networks": "networks", "Objects": "buckets"}
+PAGE_BY_SERVICE = {
+    "Servers": "servers",
+    "Volumes": "volumes",
+    "Networks": "networks",
+    "Objects": "buckets",
+}
 
 
 class Limit(NamedTuple):
@@ -160,7 +165,7 @@ async def _limits(context: PageRequest, project_id: str, service: str) -> list[L
     ]
 
 
-async def _set(
+async def _set_limits(
     context: PageRequest, project_id: str, service: str, new_limits: dict[str, int]
 ) -> None:
     if service == "Objects":
@@ -190,7 +195,9 @@ async def limits(context: PageRequest, message: str = "") -> Response:
         project = raise_for_status(SERVICE, reply).body["project"]
         # Omit the project switcher, as a page may make at most six API calls.
         template_vars = {"projects": []}
-    offered_services = [service for service in RESOURCES if session.offers(PAGE_OF[service])]
+    offered_services = [
+        service for service in RESOURCES if session.offers(PAGE_BY_SERVICE[service])
+    ]
     results = await asyncio.gather(
         *(_limits(context, project["id"], service) for service in offered_services)
     )
@@ -228,12 +235,13 @@ async def change_limits(context: PageRequest) -> Response:
             if isinstance(current_limits, str):
                 raise Refused("NotRead", current_limits)
             new_limits = {
-                limit.resource.name: _count(text, limit.resource)
+                limit.resource.name: _parse_limit(text, limit.resource)
                 for limit in current_limits
-                if (text := context.field(f"{service}.{limit.resource.name}").strip()) != limit.field
+                if (text := context.field(f"{service}.{limit.resource.name}").strip())
+                != limit.field
             }
             if new_limits:
-                await _set(context, project_id, service, new_limits)
+                await _set_limits(context, project_id, service, new_limits)
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -241,7 +249,7 @@ async def change_limits(context: PageRequest) -> Response:
     return login.redirect(f"{PREFIX}/project/{quote(project_id, safe='')}/limits")
 
 
-def _count(text: str, resource: Resource) -> int:
+def _parse_limit(text: str, resource: Resource) -> int:
     """Convert a form value to API units (-1 if empty), or raise Refused."""
     try:
         count = round(float(text) * resource.scale) if text else -1
@@ -254,7 +262,7 @@ def _count(text: str, resource: Resource) -> int:
 
 async def projects(context: PageRequest, message: str = "") -> Response:
     """Render all projects if the user may list them, otherwise the user's own."""
-    identity = await directory_of(context)
+    identity = await identity_client(context)
     params = {"limit": str(ROWS_MAX), "marker": context.query.get("after", "")}
     query = urlencode({name: value for name, value in params.items() if value})
     try:
@@ -281,7 +289,7 @@ async def create_project(context: PageRequest) -> Response:
     project_spec = {"name": context.field("name"), "description": context.field("description")}
     project_spec["domain_id"] = context.session.domain_id
     try:
-        created = await (await directory_of(context)).request(
+        created = await (await identity_client(context)).request(
             "POST", "/projects", {"project": project_spec}
         )
     except Refused as error:

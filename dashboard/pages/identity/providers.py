@@ -11,11 +11,11 @@ import msgspec
 from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.identity.client import Directory, directory_of, is_forbidden
+from dashboard.pages.identity.client import IdentityClient, identity_client, is_forbidden
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
-TOP = "/OS-FEDERATION"
+API_PATH = "/OS-FEDERATION"
 PLURAL = {"provider": "identity_providers", "mapping": "mappings"}
 PROTOCOL = "openid"
 FIELDS = ("name", "issuer", "claim", "groups")
@@ -28,15 +28,15 @@ CLAIMS = {  # OpenID Connect claims that can serve as the user name.
 
 def path_of(kind: str, name: str) -> str:
     """Return the Identity API path of a provider or mapping."""
-    return f"{TOP}/{PLURAL[kind]}/{quote(name, safe='')}"
+    return f"{API_PATH}/{PLURAL[kind]}/{quote(name, safe='')}"
 
 
 async def providers(context: PageRequest, message: str = "") -> Response:
     """Render all providers and mappings, or a notice if access is denied."""
-    identity = await directory_of(context)
+    identity = await identity_client(context)
     try:
         listing, mappings = await asyncio.gather(
-            *(identity.request("GET", f"{TOP}/{plural}") for plural in PLURAL.values())
+            *(identity.request("GET", f"{API_PATH}/{plural}") for plural in PLURAL.values())
         )
     except Refused as error:
         if not is_forbidden(error):
@@ -72,9 +72,11 @@ async def create_provider(context: PageRequest) -> Response:
 
     If any step is rejected, the earlier ones are undone and the error is shown next to the form.
     """
-    identity, name = await directory_of(context), context.field("name").strip()
+    identity, name = await identity_client(context), context.field("name").strip()
     groups = [
-        group_name.strip() for group_name in context.field("groups").split(",") if group_name.strip()
+        group_name.strip()
+        for group_name in context.field("groups").split(",")
+        if group_name.strip()
     ]
     rules = rules_of(context.field("claim"), groups, context.session.domain_id)
     provider_path, mapping = path_of("provider", name), path_of("mapping", name)
@@ -95,22 +97,22 @@ async def create_provider(context: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await providers(context, error.message)
-    return login.redirect(page_of("provider", name))
+    return login.redirect(page_url("provider", name))
 
 
-def page_of(kind: str, name: str) -> str:
+def page_url(kind: str, name: str) -> str:
     """Return the URL of a provider's or mapping's page."""
     return f"{PREFIX}/{kind}/{quote(name, safe='')}"
 
 
 async def provider(context: PageRequest, message: str = "") -> Response:
     """Render a provider's status, protocols and required server-side configuration."""
-    identity, name = await directory_of(context), context.path_params["provider"]
+    identity, name = await identity_client(context), context.path_params["provider"]
     provider_path = path_of("provider", name)
     body, protocols, mappings = await asyncio.gather(
         *(
             identity.request("GET", path)
-            for path in (provider_path, f"{provider_path}/protocols", f"{TOP}/mappings")
+            for path in (provider_path, f"{provider_path}/protocols", f"{API_PATH}/mappings")
         )
     )
     return await show(
@@ -120,14 +122,14 @@ async def provider(context: PageRequest, message: str = "") -> Response:
         provider=body["identity_provider"],
         protocols=protocols["protocols"],
         mappings=mappings["mappings"],
-        place=page_of("provider", name),
+        place=page_url("provider", name),
         message=message,
     )
 
 
 async def change_provider(context: PageRequest) -> Response:
     """Enable or disable a provider, or add, change or remove one of its protocols."""
-    identity, name = await directory_of(context), context.path_params["provider"]
+    identity, name = await identity_client(context), context.path_params["provider"]
     provider_path, action = path_of("provider", name), context.path_params["action"]
     protocol = f"{provider_path}/protocols/{quote(context.field('protocol').strip(), safe='')}"
     mapping = {"protocol": {"mapping_id": context.field("mapping")}}
@@ -140,12 +142,12 @@ async def change_provider(context: PageRequest) -> Response:
     }
     if action not in calls_by_action:
         raise Refused("BadAction", "Unknown action.")
-    return await _changed(context, identity, "provider", *calls_by_action[action])
+    return await _call_or_show_error(context, identity, "provider", *calls_by_action[action])
 
 
 async def mapping(context: PageRequest, message: str = "") -> Response:
     """Render the editor for a mapping's rules."""
-    identity, name = await directory_of(context), context.path_params["mapping"]
+    identity, name = await identity_client(context), context.path_params["mapping"]
     mapping_info = (await identity.request("GET", path_of("mapping", name)))["mapping"]
     rules = msgspec.json.format(msgspec.json.encode(mapping_info["rules"]), indent=2).decode()
     return await show(
@@ -154,7 +156,7 @@ async def mapping(context: PageRequest, message: str = "") -> Response:
         400 if message else 200,
         name=mapping_info["id"],
         rules=context.field("rules") or rules,
-        place=page_of("mapping", name),
+        place=page_url("mapping", name),
         message=message,
     )
 
@@ -167,7 +169,9 @@ async def change_mapping(context: PageRequest) -> Response:
         return await mapping(context, f"Invalid JSON: {error}")
     path = path_of("mapping", context.path_params["mapping"])
     body = {"mapping": {"rules": rules}}
-    return await _changed(context, await directory_of(context), "mapping", "PATCH", path, body)
+    return await _call_or_show_error(
+        context, await identity_client(context), "mapping", "PATCH", path, body
+    )
 
 
 async def create_mapping(context: PageRequest) -> Response:
@@ -175,16 +179,16 @@ async def create_mapping(context: PageRequest) -> Response:
     name = context.field("name").strip()
     body = {"mapping": {"rules": rules_of("sub", [], context.session.domain_id)[:1]}}
     try:
-        await (await directory_of(context)).request("PUT", path_of("mapping", name), body)
+        await (await identity_client(context)).request("PUT", path_of("mapping", name), body)
     except Refused as error:
         if error.code == "LogIn":
             raise
         return await providers(context, error.message)
-    return login.redirect(page_of("mapping", name))
+    return login.redirect(page_url("mapping", name))
 
 
-async def _changed(
-    context: PageRequest, identity: Directory, kind: str, method: str, path: str, body: Any
+async def _call_or_show_error(
+    context: PageRequest, identity: IdentityClient, kind: str, method: str, path: str, body: Any
 ) -> Response:
     """Make an API call and return to the page, showing the error if it is rejected."""
     try:
@@ -193,7 +197,7 @@ async def _changed(
         if error.code == "LogIn":
             raise
         return await (provider if kind == "provider" else mapping)(context, error.message)
-    return login.redirect(page_of(kind, context.path_params[kind]))
+    return login.redirect(page_url(kind, context.path_params[kind]))
 
 
 async def delete(context: PageRequest) -> Response:
@@ -204,7 +208,9 @@ async def delete(context: PageRequest) -> Response:
     selected = context.form.get(kind, [])
     if selected and context.field("sure") != "yes":
         items = [(name, name) for name in selected]
-        return await show(context, "confirm-delete.html", kind=kind, items=items, plural="providers")
-    identity = await directory_of(context)
+        return await show(
+            context, "confirm-delete.html", kind=kind, items=items, plural="providers"
+        )
+    identity = await identity_client(context)
     await delete_each(selected, lambda name: identity.request("DELETE", path_of(kind, name)))
     return login.redirect(f"{PREFIX}/providers")

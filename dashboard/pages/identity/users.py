@@ -10,11 +10,11 @@ from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.identity.client import (
-    Directory,
-    directory_of,
+    IdentityClient,
+    identity_client,
     is_forbidden,
+    login_details,
     new_password,
-    proof_of,
 )
 from dashboard.pages.identity.project_members import grants_of
 from dashboard.render import show
@@ -26,7 +26,7 @@ KINDS = ("user", "group")
 
 async def users(context: PageRequest, message: str = "") -> Response:
     """Render the users, 100 per page, and groups, or a notice if access is denied."""
-    identity = await directory_of(context)
+    identity = await identity_client(context)
     name_filter = context.query.get("part", "")
     params = {
         "limit": str(ROWS_MAX),
@@ -49,15 +49,15 @@ async def users(context: PageRequest, message: str = "") -> Response:
         "users.html",
         400 if message else 200,
         is_open=True,
-        rows=_by_name(rows),
+        rows=_sorted_by_name(rows),
         more=rows[-1]["id"] if listing["links"]["next"] else "",
-        groups=_by_name(groups["groups"]),
+        groups=_sorted_by_name(groups["groups"]),
         part=name_filter,
         message=message,
     )
 
 
-def _by_name(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _sorted_by_name(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return sorted(rows, key=lambda row: str(row["name"]).casefold())
 
 
@@ -71,7 +71,7 @@ async def _create_group_or_show_error(
     context: PageRequest, method: str, path: str, body: Any
 ) -> Response:
     try:
-        created = await (await directory_of(context)).request(method, path, body)
+        created = await (await identity_client(context)).request(method, path, body)
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -81,7 +81,7 @@ async def _create_group_or_show_error(
 
 async def user(context: PageRequest, new_login: dict[str, str] | None = None) -> Response:
     """Render a user's roles and groups, and the password if it was just reset."""
-    identity = await directory_of(context)
+    identity = await identity_client(context)
     user_id = quote(context.path_params["user"], safe="")
     body, roles, groups = await asyncio.gather(
         identity.request("GET", f"/users/{user_id}"),
@@ -93,12 +93,12 @@ async def user(context: PageRequest, new_login: dict[str, str] | None = None) ->
         "user.html",
         user=body["user"],
         grants=roles,
-        groups=_by_name(groups["groups"]),
+        groups=_sorted_by_name(groups["groups"]),
         new_secret=new_login,
     )
 
 
-async def _roles_of(identity: Directory, kind: str, assignee_id: str) -> Any:
+async def _roles_of(identity: IdentityClient, kind: str, assignee_id: str) -> Any:
     query = f"{kind}.id={assignee_id}&include_names=true"
     return grants_of(
         (await identity.request("GET", f"/role_assignments?{query}"))["role_assignments"]
@@ -107,7 +107,7 @@ async def _roles_of(identity: Directory, kind: str, assignee_id: str) -> Any:
 
 async def change_user(context: PageRequest) -> Response:
     """Reset a user's password and show it once, or disable or enable the user."""
-    identity, action = await directory_of(context), context.path_params["action"]
+    identity, action = await identity_client(context), context.path_params["action"]
     path = f"/users/{quote(context.path_params['user'], safe='')}"
     if action == "password":
         password = context.field("password") or new_password(context)
@@ -115,7 +115,7 @@ async def change_user(context: PageRequest) -> Response:
         # Changing the password has ended this session.
         if body["user"]["id"] == context.session.user_id:
             return login.redirect(f"{PREFIX}/login")
-        return await user(context, proof_of(context, body["user"], password))
+        return await user(context, login_details(context, body["user"], password))
     if action not in {"lock", "unlock"}:
         raise Refused("BadAction", "Unknown action.")
     await identity.request("PATCH", path, {"user": {"enabled": action == "unlock"}})
@@ -124,7 +124,7 @@ async def change_user(context: PageRequest) -> Response:
 
 async def group(context: PageRequest, message: str = "") -> Response:
     """Render a group's members and role assignments."""
-    identity = await directory_of(context)
+    identity = await identity_client(context)
     group_id = quote(context.path_params["group"], safe="")
     body, roles, members = await asyncio.gather(
         identity.request("GET", f"/groups/{group_id}"),
@@ -137,20 +137,22 @@ async def group(context: PageRequest, message: str = "") -> Response:
         400 if message else 200,
         group=body["group"],
         grants=roles,
-        members=_by_name(members["users"]),
+        members=_sorted_by_name(members["users"]),
         message=message,
     )
 
 
 async def change_group(context: PageRequest) -> Response:
     """Add a user to a group by name, or remove the selected members."""
-    identity, action = await directory_of(context), context.path_params["action"]
+    identity, action = await identity_client(context), context.path_params["action"]
     group_path = f"/groups/{quote(context.path_params['group'], safe='')}"
     if action == "remove":
         selected = context.form.get("user", [])
         await delete_each(
             selected,
-            lambda user_id: identity.request("DELETE", f"{group_path}/users/{quote(user_id, safe='')}"),
+            lambda user_id: identity.request(
+                "DELETE", f"{group_path}/users/{quote(user_id, safe='')}"
+            ),
         )
     elif action == "add":
         domain_id = (await identity.request("GET", group_path))["group"]["domain_id"]
@@ -169,7 +171,7 @@ async def delete(context: PageRequest) -> Response:
     kind = context.field("kind")
     if kind not in KINDS:
         raise Refused("BadKind", "Only users and groups can be deleted here.")
-    selected, identity = context.form.get(kind, []), await directory_of(context)
+    selected, identity = context.form.get(kind, []), await identity_client(context)
     if selected and context.field("sure") != "yes":
         bodies = [
             await identity.request("GET", f"/{kind}s/{quote(selected_id, safe='')}")

@@ -82,6 +82,8 @@ async def delete(context: PageRequest) -> Response:
         )
     await delete_each(
         selected,
-        lambda address_id: call_api(context, "DELETE", f"/floatingips/{quote(address_id, safe='')}"),
+        lambda address_id: call_api(
+            context, "DELETE", f"/floatingips/{quote(address_id, safe='')}"
+        ),
     )
     return login.redirect(f"{PREFIX}/addresses")

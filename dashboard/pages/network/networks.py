@@ -16,15 +16,15 @@ from dashboard.render import shell, show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE = "The network service"
-TOP = "/network/v2.0"
+API_PATH = "/network/v2.0"
 ROWS_MAX = 100
 TOPOLOGY_NODES_MAX = 300
-RANGES = ipaddress.ip_network("10.0.0.0/8")
+SUGGESTED_RANGE = ipaddress.ip_network("10.0.0.0/8")
 
 
 async def call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """Call the Networking API and return the body, or raise RingstackError."""
-    return raise_for_status(SERVICE, await context.call_api(method, TOP + path, body)).body
+    return raise_for_status(SERVICE, await context.call_api(method, API_PATH + path, body)).body
 
 
 def list_page(resources: list[dict[str, Any]], after: str) -> tuple[list[dict[str, Any]], str]:
@@ -33,7 +33,9 @@ def list_page(resources: list[dict[str, Any]], after: str) -> tuple[list[dict[st
     The page starts after the resource with ID `after`, or at the beginning if there is none.
     """
     ordered = sorted(resources, key=lambda resource: (resource["name"], resource["id"]))
-    begin = next((index + 1 for index, resource in enumerate(ordered) if resource["id"] == after), 0)
+    begin = next(
+        (index + 1 for index, resource in enumerate(ordered) if resource["id"] == after), 0
+    )
     rows = ordered[begin : begin + ROWS_MAX]
     return rows, rows[-1]["id"] if begin + ROWS_MAX < len(ordered) else ""
 
@@ -60,11 +62,12 @@ async def networks(context: PageRequest, message: str = "") -> Response:
         routers=[
             router
             for router in routers["routers"]
-            if router["external_gateway_info"] and router["project_id"] == context.session.project_id
+            if router["external_gateway_info"]
+            and router["project_id"] == context.session.project_id
         ],
         outside=[network for network in usable_networks if network["router:external"]],
         suggested=context.field("range")
-        or free_range([subnet["cidr"] for subnet in subnets["subnets"]]),
+        or free_cidr([subnet["cidr"] for subnet in subnets["subnets"]]),
         message=message,
     )
 
@@ -95,9 +98,9 @@ async def topology(context: PageRequest) -> Response:
     )
 
 
-def free_range(used_cidrs: list[str]) -> str:
+def free_cidr(used_cidrs: list[str]) -> str:
     """Return the first /24 in 10.0.0.0/8 that overlaps no given CIDR, or ""."""
-    free, last = int(RANGES.network_address), int(RANGES.broadcast_address)
+    free, last = int(SUGGESTED_RANGE.network_address), int(SUGGESTED_RANGE.broadcast_address)
     for subnet in sorted(ipaddress.IPv4Network(cidr) for cidr in used_cidrs if ":" not in cidr):
         if int(subnet.network_address) > free + 255:
             break
@@ -133,14 +136,17 @@ async def create_network(context: PageRequest) -> Response:
         message = error.message
         if (
             network_id
-            and (await context.call_api("DELETE", f"{TOP}/networks/{network_id}")).status >= 300
+            and (await context.call_api("DELETE", f"{API_PATH}/networks/{network_id}")).status
+            >= 300
         ):
             message += " The partially created network still exists."
         return await networks(context, message)
     return login.redirect(f"{PREFIX}/networks")
 
 
-async def _attach_to_router(context: PageRequest, name: str, subnet_id: str, router_choice: str) -> None:
+async def _attach_to_router(
+    context: PageRequest, name: str, subnet_id: str, router_choice: str
+) -> None:
     """Attach a subnet to a router.
 
     `router_choice` is a router ID, or `new:` followed by the external network ID for a new router.
@@ -149,15 +155,15 @@ async def _attach_to_router(context: PageRequest, name: str, subnet_id: str, rou
     router_id = router_choice
     if kind == "new":
         router_spec = {"name": name, "external_gateway_info": {"network_id": external_id}}
-        router_id = (await call_api(context, "POST", "/routers", {"router": router_spec}))["router"][
-            "id"
-        ]
+        router_id = (await call_api(context, "POST", "/routers", {"router": router_spec}))[
+            "router"
+        ]["id"]
     path = f"/routers/{quote(router_id, safe='')}/add_router_interface"
     try:
         await call_api(context, "PUT", path, {"subnet_id": subnet_id})
     except RingstackError:
         if kind == "new":
-            await context.call_api("DELETE", f"{TOP}/routers/{router_id}")
+            await context.call_api("DELETE", f"{API_PATH}/routers/{router_id}")
         raise
 
 
@@ -183,7 +189,9 @@ async def delete(context: PageRequest) -> Response:
             plural="networks",
             before=detach_commands,
         )
-    await delete_each(selected, lambda network_id: _delete_network(context, quote(network_id, safe="")))
+    await delete_each(
+        selected, lambda network_id: _delete_network(context, quote(network_id, safe=""))
+    )
     return login.redirect(f"{PREFIX}/networks")
 
 

@@ -14,7 +14,7 @@ from dashboard.pages.network.networks import call_api
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each
 
-OWNERS = {"network:router_interface": "router", "network:dhcp": "DHCP"}
+DEVICE_OWNER_LABELS = {"network:router_interface": "router", "network:dhcp": "DHCP"}
 
 
 async def network(context: PageRequest) -> Response:
@@ -33,7 +33,7 @@ async def network(context: PageRequest) -> Response:
         subnets=subnets["subnets"],
         ports=sorted(ports["ports"], key=lambda port: (port["device_owner"], port["id"])),
         servers=servers,
-        owners=OWNERS,
+        owners=DEVICE_OWNER_LABELS,
     )
 
 

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.compute.servers import SERVICE, TOP, VERSION, server_names
+from dashboard.pages.compute.servers import API_PATH, SERVICE, VERSION, server_names
 from dashboard.pages.network.networks import call_api, list_page
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
@@ -24,7 +24,7 @@ class RulePreset(NamedTuple):
 
 
 FIELDS = ("kind", "port", "protocol", "source", "range")
-KINDS = {
+RULE_PRESETS = {
     "SSH": RulePreset("tcp", 22),
     "Web (HTTP)": RulePreset("tcp", 80),
     "Web (HTTPS)": RulePreset("tcp", 443),
@@ -40,7 +40,7 @@ def describe_rule(rule: Mapping[str, Any]) -> str:
     protocol = rule["protocol"]
     if protocol is not None and (first, last) == (None, None):
         return "Ping" if protocol in {"icmp", "ipv6-icmp", "icmpv6"} else f"All {protocol.upper()}"
-    for name, preset in KINDS.items():
+    for name, preset in RULE_PRESETS.items():
         if preset == (protocol, first) and first == last:
             return name
     return f"{protocol.upper()} {first}" + (f" to {last}" if last not in {None, first} else "")
@@ -60,7 +60,7 @@ def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
     intended, so contradictory fields are rejected.
 
     Args:
-        form: The values of FIELDS. `kind` is a key of `KINDS`, or else means a custom rule.
+        form: The values of FIELDS. `kind` is a key of `RULE_PRESETS`, or else means a custom rule.
             `source` is "group" for the group's own servers; otherwise `range` is the source CIDR.
             An empty `range` means any IPv4 address.
         group_id: The security group that receives the rule.
@@ -89,7 +89,7 @@ def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
 
 
 def _protocol_and_ports(form: Mapping[str, str]) -> tuple[str | None, int | None, int | None]:
-    preset, ports = KINDS.get(form["kind"]), form["port"].strip()
+    preset, ports = RULE_PRESETS.get(form["kind"]), form["port"].strip()
     if preset is None:
         first, _, last = (part.strip() for part in ports.partition("-"))
         if not (is_number(first) and is_number(last or first)):
@@ -114,7 +114,9 @@ async def groups(context: PageRequest, message: str = "") -> Response:
     page_groups, more = list_page(project_groups, context.query.get("after", ""))
     rows = [(group_info, _describe_ingress(group_info, names)) for group_info in page_groups]
     status = 400 if message else 200
-    return await show(context, "security-groups.html", status, rows=rows, more=more, message=message)
+    return await show(
+        context, "security-groups.html", status, rows=rows, more=more, message=message
+    )
 
 
 def _describe_ingress(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
@@ -126,7 +128,9 @@ async def create_group(context: PageRequest) -> Response:
     """Create a security group with no ingress rules."""
     try:
         group_spec = {"name": context.field("name"), "description": ""}
-        created = await call_api(context, "POST", "/security-groups", {"security_group": group_spec})
+        created = await call_api(
+            context, "POST", "/security-groups", {"security_group": group_spec}
+        )
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -158,8 +162,10 @@ async def group(context: PageRequest, message: str = "") -> Response:
         group=group_info,
         rules=sorted(rules, key=lambda row: (row[0]["direction"] == "egress", row[1:])),
         inside={server_id: servers[server_id] for server_id in servers if server_id in member_ids},
-        others={server_id: servers[server_id] for server_id in servers if server_id not in member_ids},
-        kinds=KINDS,
+        others={
+            server_id: servers[server_id] for server_id in servers if server_id not in member_ids
+        },
+        kinds=RULE_PRESETS,
         form={name: context.field(name) for name in FIELDS},
         place=f"{PREFIX}/security-group/{name}",
         message=message,
@@ -174,7 +180,7 @@ async def act(context: PageRequest) -> Response:
         return await call_api(context, "DELETE", f"/security-group-rules/{quote(rule, safe='')}")
 
     async def change(server: str, verb: str) -> None:
-        path = f"{TOP}/servers/{quote(server, safe='')}/action"
+        path = f"{API_PATH}/servers/{quote(server, safe='')}/action"
         body = {f"{verb}SecurityGroup": {"name": context.path_params["group"]}}
         raise_for_status(SERVICE, await context.call_api("POST", path, body, headers=VERSION))
 
@@ -216,6 +222,8 @@ async def delete(context: PageRequest) -> Response:
         )
     await delete_each(
         selected,
-        lambda group_id: call_api(context, "DELETE", f"/security-groups/{quote(group_id, safe='')}"),
+        lambda group_id: call_api(
+            context, "DELETE", f"/security-groups/{quote(group_id, safe='')}"
+        ),
     )
     return login.redirect(f"{PREFIX}/security-groups")

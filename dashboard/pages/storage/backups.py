@@ -83,6 +83,7 @@ async def delete(context: PageRequest) -> Response:
             context, "confirm-delete.html", kind="backup", items=items, plural="backups"
         )
     await delete_each(
-        selected, lambda backup_id: call_api(context, "DELETE", f"/backups/{quote(backup_id, safe='')}")
+        selected,
+        lambda backup_id: call_api(context, "DELETE", f"/backups/{quote(backup_id, safe='')}"),
     )
     return login.redirect(f"{PREFIX}/backups")

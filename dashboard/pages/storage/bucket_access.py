@@ -9,15 +9,20 @@ from typing import Any
 from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.login import projects_of
+from dashboard.login import list_projects
 from dashboard.pages.storage import permissions
-from dashboard.pages.storage.buckets import bucket_url, count_of
-from dashboard.pages.storage.permissions import ARN, Rules, literal
+from dashboard.pages.storage.buckets import bucket_url, describe_count
+from dashboard.pages.storage.permissions import ARN, AccessSettings, escape_pattern
 from dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, element, parse
 from dashboard.render import confirm, show
 from dashboard.request_context import PageRequest
 
-SWITCHES = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
+BLOCK_SETTINGS = (
+    "BlockPublicAcls",
+    "IgnorePublicAcls",
+    "BlockPublicPolicy",
+    "RestrictPublicBuckets",
+)
 ENFORCED = "BucketOwnerEnforced"
 TEMPLATES = {
     "public": "Public read",
@@ -26,7 +31,9 @@ TEMPLATES = {
 }
 
 
-async def bucket_access(context: PageRequest, text: str | None = None, message: str = "") -> Response:
+async def bucket_access(
+    context: PageRequest, text: str | None = None, message: str = ""
+) -> Response:
     """Render a bucket's effective permissions.
 
     `text` is a rejected policy to show again, and `message` is the reason for the rejection.
@@ -38,10 +45,10 @@ async def bucket_access(context: PageRequest, text: str | None = None, message: 
         bucket.configuration("publicAccessBlock"),
         bucket.configuration("ownershipControls"),
         context.objects("HEAD", bucket.name),
-        projects_of(context, context.session),
+        list_projects(context, context.session),
     )
     block_settings = (
-        frozenset(part.name for part in block.parts if part.text == "true")
+        frozenset(part.name for part in block.children if part.text == "true")
         if block
         else frozenset()
     )
@@ -49,11 +56,11 @@ async def bucket_access(context: PageRequest, text: str | None = None, message: 
         container.headers.get("x-container-read", ""),
         container.headers.get("x-container-write", ""),
     )
-    rules = Rules(policy, _grants(parse(acl.body)), *swift_acls, block_settings)
+    rules = AccessSettings(policy, _grants(parse(acl.body)), *swift_acls, block_settings)
     names = {project["id"]: project["name"] for project in projects}
-    lines = permissions.lines_of(rules, bucket.name, names)
+    lines = permissions.list_permissions(rules, bucket.name, names)
     try:
-        drafted = "" if text is not None else _drafted(context, bucket.name, policy, names)
+        drafted = "" if text is not None else _draft_policy(context, bucket.name, policy, names)
     except Refused as error:
         drafted, message = "", error.message
     return await show(
@@ -65,9 +72,9 @@ async def bucket_access(context: PageRequest, text: str | None = None, message: 
         place=bucket_url(bucket.name),
         lines=lines,
         summary=permissions.summary(lines, context.session.project_name),
-        is_blocked=block_settings == frozenset(SWITCHES),
+        is_blocked=block_settings == frozenset(BLOCK_SETTINGS),
         refuses_public="BlockPublicPolicy" in block_settings,
-        has_lists=ownership is None or ownership.at("Rule", "ObjectOwnership") != ENFORCED,
+        has_lists=ownership is None or ownership.text_at("Rule", "ObjectOwnership") != ENFORCED,
         ignores_lists="IgnorePublicAcls" in block_settings,
         policy=text if text is not None else drafted or policy,
         is_drafted=bool(drafted),
@@ -93,17 +100,19 @@ def _policy_of(statement: dict[str, Any]) -> dict[str, Any]:
 
 def _grants(acl: Element) -> list[tuple[str, str]]:
     """Return an ACL's (grantee, permission) pairs, excluding the owner."""
-    owner = acl.at("Owner", "ID")
-    listed = acl.all("AccessControlList")
+    owner = acl.text_at("Owner", "ID")
+    listed = acl.find_all("AccessControlList")
     grants = []
-    for grant in listed[0].all("Grant") if listed else ():
-        grantee = grant.at("Grantee", "ID") or grant.at("Grantee", "URI").rpartition("/")[2]
+    for grant in listed[0].find_all("Grant") if listed else ():
+        grantee = (
+            grant.text_at("Grantee", "ID") or grant.text_at("Grantee", "URI").rpartition("/")[2]
+        )
         if grantee != owner:
-            grants.append((grantee, grant.at("Permission")))
+            grants.append((grantee, grant.text_at("Permission")))
     return grants
 
 
-def _drafted(context: PageRequest, bucket: str, policy: str, names: dict[str, str]) -> str:
+def _draft_policy(context: PageRequest, bucket: str, policy: str, names: dict[str, str]) -> str:
     """Return a draft policy with the selected template's statement added.
 
     Return "" if no template is selected.
@@ -128,7 +137,7 @@ def _drafted(context: PageRequest, bucket: str, policy: str, names: dict[str, st
     )
     if not project:
         raise Refused("NoProject", "Enter the other project's ID, or its name if you are a member.")
-    objects = f"{ARN}{bucket}/{literal(prefix)}*"
+    objects = f"{ARN}{bucket}/{escape_pattern(prefix)}*"
     allowed: dict[str, Any] = {"Effect": "Allow", "Principal": {"AWS": project}}
     if template == "inbox":
         allowed |= {"Action": "s3:PutObject", "Resource": objects}
@@ -146,15 +155,15 @@ def _drafted(context: PageRequest, bucket: str, policy: str, names: dict[str, st
 async def change(context: PageRequest) -> Response:
     """Handle a change to the policy, public access block or object ownership."""
     actions = {
-        "open": _open,
-        "close": _close,
+        "open": _make_public,
+        "close": _remove_statement,
         "block": _block,
         "unblock": _unblock,
         "own": _set_object_ownership,
     }
     name, bucket = context.path_params["action"], await bucket_of(context)
     if name == "policy":
-        return await _save(context, bucket)
+        return await _save_policy(context, bucket)
     action = actions.get(name)
     if action is None:
         raise NotFound("NoPage", "Unknown action.")
@@ -162,21 +171,23 @@ async def change(context: PageRequest) -> Response:
     return confirmation or login.redirect(f"{bucket_url(bucket.name)}/access")
 
 
-async def _save(context: PageRequest, bucket: Bucket) -> Response:
+async def _save_policy(context: PageRequest, bucket: Bucket) -> Response:
     """Save the policy, or show the API's validation error with its line number."""
     text = context.field("policy").replace("\r\n", "\n")
     try:
-        await _set(bucket, text if text.strip() else "")
+        await _put_policy(bucket, text if text.strip() else "")
     except Refused as error:
-        return await bucket_access(context, text, error.message + line_of(text, error.message))
+        return await bucket_access(
+            context, text, error.message + error_line_suffix(text, error.message)
+        )
     return login.redirect(f"{bucket_url(bucket.name)}/access")
 
 
-async def _set(bucket: Bucket, policy: str) -> None:
+async def _put_policy(bucket: Bucket, policy: str) -> None:
     await bucket.request("PUT" if policy else "DELETE", query={"policy": ""}, body=policy.encode())
 
 
-def line_of(text: str, message: str) -> str:
+def error_line_suffix(text: str, message: str) -> str:
     """Return " (line N)" for an error in a policy, or "" if it cannot be located.
 
     For valid JSON, the search term is the part of `message` after its last colon.
@@ -192,12 +203,14 @@ def line_of(text: str, message: str) -> str:
     return f" (line {text.count(chr(10), 0, position) + 1})" if position >= 0 else ""
 
 
-async def _open(context: PageRequest, bucket: Bucket) -> Response | None:
+async def _make_public(context: PageRequest, bucket: Bucket) -> Response | None:
     """Make a prefix publicly readable, after a confirmation with the object count."""
     prefix = context.field("below")
     if context.field("sure") != "yes":
-        count = await count_of(context, bucket.name, prefix)
-        description = f"objects with the prefix “{prefix}”" if prefix else f"all objects in {bucket.name}"
+        count = await describe_count(context, bucket.name, prefix)
+        description = (
+            f"objects with the prefix “{prefix}”" if prefix else f"all objects in {bucket.name}"
+        )
         return await confirm(
             context,
             f"Allow public read access to {description}?",
@@ -207,25 +220,25 @@ async def _open(context: PageRequest, bucket: Bucket) -> Response | None:
             "Make public",
             f"{bucket_url(bucket.name)}/access",
         )
-    await bucket.claim()
+    await bucket.register_name()
     policy = await _policy(bucket)
-    await _set(
+    await _put_policy(
         bucket, permissions.with_statement(policy, permissions.public_read(bucket.name, prefix))
     )
     return None
 
 
-async def _close(context: PageRequest, bucket: Bucket) -> None:
+async def _remove_statement(context: PageRequest, bucket: Bucket) -> None:
     """Remove one statement from the policy."""
     policy = await _policy(bucket)
     if policy:
-        await _set(bucket, permissions.without_statement(policy, context.field("statement")))
+        await _put_policy(bucket, permissions.without_statement(policy, context.field("statement")))
 
 
 async def _block(context: PageRequest, bucket: Bucket) -> None:
     """Enable all public access block settings, covering policies, S3 and Swift ACLs."""
     del context
-    block_settings = (element(name, "true") for name in SWITCHES)
+    block_settings = (element(name, "true") for name in BLOCK_SETTINGS)
     await bucket.configure(
         "publicAccessBlock", element("PublicAccessBlockConfiguration", *block_settings)
     )

@@ -18,8 +18,8 @@ from core.auth.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
 from core.errors import NotFound, Refused, Unavailable
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.storage.s3_client import Bucket, account_of, bucket_of
-from dashboard.pages.storage.version_listing import Page, object_versions
+from dashboard.pages.storage.s3_client import Bucket, bucket_of, get_or_create_account
+from dashboard.pages.storage.version_listing import VersionPage, object_versions
 from dashboard.render import is_reachable, show
 from dashboard.request_context import PREFIX, PageRequest
 
@@ -30,13 +30,13 @@ DELETE_BATCH_SIZE = 1000
 # Bucket names that every S3 client accepts.
 NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 COUNTED_MAX = 1000
-DOWNLOAD_S = 900
+DOWNLOAD_URL_TTL_S = 900
 # Long lifetime is safe: these URLs are useless once the multipart upload ends.
-PARTS_S = 86_400
+PART_URL_TTL_S = 86_400
 LIFETIMES_S = {"an hour": 3600, "a day": 86_400, "a week": 604_800}
 SIGNED_MAX = 100
 # Upload requests that may be presigned, as (method, query parameter names).
-STEPS = frozenset(
+UPLOAD_REQUESTS = frozenset(
     {
         ("PUT", ""),
         # HEAD checks whether an object uploaded before a page reload still exists.
@@ -49,7 +49,7 @@ STEPS = frozenset(
     }
 )
 # Content types that each preview element can show. None of them executes content.
-ELEMENTS = {
+PREVIEW_TYPES = {
     "img": re.compile(r"image/(png|jpeg|gif|webp|avif)"),
     "video": re.compile(r"video/(mp4|webm|ogg)"),
     "audio": re.compile(r"audio/(mpeg|mp4|ogg|webm|(x-)?(wav|flac|m4a))"),
@@ -57,7 +57,7 @@ ELEMENTS = {
         r"text/.*|application/(x-)?(json|xml|yaml|toml|sh|javascript)|.*\+(xml|json)"
     ),
 }
-BEGINNING_BYTES = 8192  # Length of a text preview.
+TEXT_PREVIEW_BYTES = 8192  # Length of a text preview.
 
 
 # -- Buckets --------------------------------------------------------------------------------------
@@ -94,7 +94,7 @@ async def create_bucket(context: PageRequest) -> Response:
         message = "Bucket names must be 3 to 63 lowercase letters, digits, dots and hyphens."
         return await buckets(context, message, name)
     try:
-        await Bucket(context, await account_of(context), name).request("PUT")
+        await Bucket(context, await get_or_create_account(context), name).request("PUT")
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -155,7 +155,7 @@ async def bucket(context: PageRequest) -> Response:
         site=context.object_site,
         rows=rows[:ROWS_MAX],
         more=rows[ROWS_MAX - 1].name if len(rows) > ROWS_MAX else "",
-        path=path_to(name, prefix),
+        path=breadcrumbs(name, prefix),
         place=bucket_url(name),
     )
 
@@ -168,7 +168,7 @@ def _row(entry: dict[str, Any], prefix: str) -> Row:
     return Row(entry["name"], label, entry["bytes"], entry["last_modified"])
 
 
-def path_to(bucket: str, prefix: str) -> list[tuple[str, str]]:
+def breadcrumbs(bucket: str, prefix: str) -> list[tuple[str, str]]:
     """Return (label, URL) breadcrumbs for the bucket and a prefix's nearest folders."""
     steps: list[tuple[str, str]] = []
     folder = prefix[: prefix.rfind("/") + 1]
@@ -179,7 +179,7 @@ def path_to(bucket: str, prefix: str) -> list[tuple[str, str]]:
     return [(bucket, bucket_url(bucket)), *reversed(steps)]
 
 
-def name_in(context: PageRequest) -> str:
+def requested_object_name(context: PageRequest) -> str:
     """Return the object name in the request, or raise NotFound."""
     names = [*context.names("name"), context.query.get("name", "")]
     if not names[0]:
@@ -189,7 +189,7 @@ def name_in(context: PageRequest) -> str:
 
 async def object_detail(context: PageRequest, link: str = "", lifetime: str = "") -> Response:
     """Render an object's details and actions, or a deleted object's versions."""
-    bucket, name = context.path_params["bucket"], name_in(context)
+    bucket, name = context.path_params["bucket"], requested_object_name(context)
     account, reachable = await _account(context), is_reachable(name)
     headers, versions = await asyncio.gather(
         _head(context, bucket, name), _versions(context, account, bucket, name)
@@ -215,7 +215,7 @@ async def object_detail(context: PageRequest, link: str = "", lifetime: str = ""
         bucket=bucket,
         name=name,
         label=name.removeprefix(folder),
-        path=path_to(bucket, folder),
+        path=breadcrumbs(bucket, folder),
         place=bucket_url(bucket),
         object_exists=headers is not None,
         facts=properties,
@@ -251,16 +251,21 @@ async def _preview(
     """
     bucket, size = context.path_params["bucket"], int(headers.get("content-length", 0))
     content_type = headers.get("content-type", "").partition(";")[0].strip().lower()
-    element = next((tag for tag, pattern in ELEMENTS.items() if pattern.fullmatch(content_type)), None)
+    element = next(
+        (tag for tag, pattern in PREVIEW_TYPES.items() if pattern.fullmatch(content_type)), None
+    )
     if element is None or not size:
         return None
     if element != "pre":
         # Pin the checked type, in case the stored type has parameters or changes.
         type_override = {"response-content-type": content_type}
-        return Preview(element, _link(context, account, bucket, name, DOWNLOAD_S, type_override))
+        return Preview(
+            element,
+            _presigned_get_url(context, account, bucket, name, DOWNLOAD_URL_TTL_S, type_override),
+        )
     if "content-encoding" in headers:
         return None
-    range_header = {"Range": f"bytes=0-{BEGINNING_BYTES - 1}"}
+    range_header = {"Range": f"bytes=0-{TEXT_PREVIEW_BYTES - 1}"}
     try:
         reply = await Bucket(context, account, bucket).request("GET", name, headers=range_header)
     except Refused:
@@ -268,7 +273,7 @@ async def _preview(
     # Still render the page, whose details help to diagnose unreadable data.
     except Unavailable as error:
         return Preview("p", f"Could not load the preview: {error.message}")
-    return Preview(element, reply.body.decode(errors="replace"), size > BEGINNING_BYTES)
+    return Preview(element, reply.body.decode(errors="replace"), size > TEXT_PREVIEW_BYTES)
 
 
 async def _account(context: PageRequest) -> Account | None:
@@ -277,16 +282,18 @@ async def _account(context: PageRequest) -> Account | None:
     A user without a key can still browse.
     """
     try:
-        return await account_of(context)
+        return await get_or_create_account(context)
     except Refused as error:
         if error.code != "NoKey":
             raise
         return None
 
 
-async def _versions(context: PageRequest, account: Account | None, bucket: str, name: str) -> Page:
+async def _versions(
+    context: PageRequest, account: Account | None, bucket: str, name: str
+) -> VersionPage:
     if account is None:
-        return Page([])
+        return VersionPage([])
     return await object_versions(
         Bucket(context, account, bucket), name, context.query.get("before", "")
     )
@@ -322,7 +329,7 @@ async def _lock_properties(context: PageRequest, bucket: Bucket, name: str) -> d
         return {}
     properties = {}
     until = headers.get("x-amz-object-lock-retain-until-date", "")
-    if until > dt.datetime.fromtimestamp(context.site.env.wall_us() / 1e6, dt.UTC).isoformat():
+    if until > dt.datetime.fromtimestamp(context.console.env.wall_us() / 1e6, dt.UTC).isoformat():
         properties["Retained until"] = f"{until[:10]} ({headers['x-amz-object-lock-mode'].lower()})"
     if headers.get("x-amz-object-lock-legal-hold") == "ON":
         properties["Legal hold"] = "on"
@@ -331,14 +338,16 @@ async def _lock_properties(context: PageRequest, bucket: Bucket, name: str) -> d
 
 async def download(context: PageRequest) -> Response:
     """Redirect to a presigned URL that downloads the object or one of its versions."""
-    name = name_in(context)
+    name = requested_object_name(context)
     file = quote(name.rstrip("/").rpartition("/")[2])
     query = {"response-content-disposition": f"attachment; filename*=UTF-8''{file}"}
     if version_id := context.query.get("id"):
         query["versionId"] = version_id
-    account = await account_of(context)
+    account = await get_or_create_account(context)
     return login.redirect(
-        _link(context, account, context.path_params["bucket"], name, DOWNLOAD_S, query)
+        _presigned_get_url(
+            context, account, context.path_params["bucket"], name, DOWNLOAD_URL_TTL_S, query
+        )
     )
 
 
@@ -347,8 +356,10 @@ async def share(context: PageRequest) -> Response:
     lifetime = context.field("life")
     if lifetime not in LIFETIMES_S:
         raise Refused("BadLife", "A link must be valid for an hour, a day or a week.")
-    account, name = await account_of(context), name_in(context)
-    link = _link(context, account, context.path_params["bucket"], name, LIFETIMES_S[lifetime])
+    account, name = await get_or_create_account(context), requested_object_name(context)
+    link = _presigned_get_url(
+        context, account, context.path_params["bucket"], name, LIFETIMES_S[lifetime]
+    )
     return await object_detail(context, link, lifetime)
 
 
@@ -369,12 +380,12 @@ async def delete(context: PageRequest) -> Response:
     template_vars: dict[str, Any] = {
         "bucket": bucket,
         "prefix_in": prefix,
-        "path": path_to(bucket, prefix),
+        "path": breadcrumbs(bucket, prefix),
         "place": bucket_url(bucket),
     }
     if context.field("sure") != "yes":
         versioning = await (await bucket_of(context)).configuration("versioning")
-        keeps_versions = versioning is not None and versioning.at("Status") == "Enabled"
+        keeps_versions = versioning is not None and versioning.text_at("Status") == "Enabled"
         return await show(
             context,
             "delete.html",
@@ -423,7 +434,7 @@ async def _delete_all(context: PageRequest, bucket: str, names: list[str]) -> No
         raise Refused("NotDeleted", f"{unquote(name)} was not deleted ({reason}){more}.")
 
 
-async def count_of(context: PageRequest, bucket: str, prefix: str) -> str:
+async def describe_count(context: PageRequest, bucket: str, prefix: str) -> str:
     """Describe the number of objects under a prefix, counting at most 1,000.
 
     An empty prefix gives the bucket's full count.
@@ -462,7 +473,7 @@ async def sign(context: PageRequest) -> Response:
         raise Refused("BadRequest", f"Invalid upload list: {error}") from None
     if len(presign_requests) > SIGNED_MAX or any(not _is_upload(item) for item in presign_requests):
         raise Refused("BadRequest", "Only uploads can be signed, at most 100 per request.")
-    account, bucket = await account_of(context), context.path_params["bucket"]
+    account, bucket = await get_or_create_account(context), context.path_params["bucket"]
     urls = [
         signed_url(
             account,
@@ -470,8 +481,8 @@ async def sign(context: PageRequest) -> Response:
             context.object_site,
             path_of(bucket, item.name),
             query=item.query | {FOR_ORIGIN: context.request.site},
-            life_s=PARTS_S if "uploadId" in item.query else DOWNLOAD_S,
-            now_us=context.site.env.wall_us(),
+            life_s=PART_URL_TTL_S if "uploadId" in item.query else DOWNLOAD_URL_TTL_S,
+            now_us=context.console.env.wall_us(),
         )
         for item in presign_requests
     ]
@@ -479,11 +490,11 @@ async def sign(context: PageRequest) -> Response:
 
 
 def _is_upload(item: PresignRequest) -> bool:
-    """Return True if the request names an object and matches one of `STEPS`."""
-    return bool(item.name) and (item.method, " ".join(sorted(item.query))) in STEPS
+    """Return True if the request names an object and matches one of `UPLOAD_REQUESTS`."""
+    return bool(item.name) and (item.method, " ".join(sorted(item.query))) in UPLOAD_REQUESTS
 
 
-def _link(
+def _presigned_get_url(
     context: PageRequest,
     account: Account,
     bucket: str,
@@ -498,5 +509,5 @@ def _link(
         path_of(bucket, name),
         query=query or {},
         life_s=life_s,
-        now_us=context.site.env.wall_us(),
+        now_us=context.console.env.wall_us(),
     )

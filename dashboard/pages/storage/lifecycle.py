@@ -14,13 +14,13 @@ from typing import Any, NamedTuple
 from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.storage.buckets import bucket_url, count_of
+from dashboard.pages.storage.buckets import bucket_url, describe_count
 from dashboard.pages.storage.s3_client import Element, bucket_of, element
 from dashboard.render import confirm, show
 from dashboard.request_context import PageRequest, is_number
 
 FIELDS = ("below", "days", "old_days", "newest", "uploads")
-NUMBERS = {
+NUMBER_LABELS = {
     "days": "the days until objects expire",
     "old_days": "the days until noncurrent versions expire",
     "newest": "the noncurrent versions to retain",
@@ -51,8 +51,8 @@ async def lifecycle(context: PageRequest, message: str = "") -> Response:
         400 if message else 200,
         bucket=bucket.name,
         place=bucket_url(bucket.name),
-        rules=[rule_of(rule) for rule in config.all("Rule")] if config else [],
-        keeps_versions=bool(versioning and versioning.at("Status")),
+        rules=[describe_rule(rule) for rule in config.find_all("Rule")] if config else [],
+        keeps_versions=bool(versioning and versioning.text_at("Status")),
         form=form,
         message=message,
         example=json.dumps({"Rules": [example]}),
@@ -63,7 +63,7 @@ async def change(context: PageRequest) -> Response:
     """Add a lifecycle rule or remove the selected ones."""
     bucket, action = await bucket_of(context), context.path_params["action"]
     config = await bucket.configuration("lifecycle")
-    rules = list(config.all("Rule")) if config else []
+    rules = list(config.find_all("Rule")) if config else []
     if action == "add":
         try:
             form = {name: context.field(name).strip() for name in FIELDS}
@@ -77,7 +77,7 @@ async def change(context: PageRequest) -> Response:
             return await lifecycle(context, error.message)
     elif action == "remove":
         removed_ids = set(context.names("rule"))
-        remaining = [rule for rule in rules if rule.at("ID") not in removed_ids]
+        remaining = [rule for rule in rules if rule.text_at("ID") not in removed_ids]
         new_config = element("LifecycleConfiguration", *remaining) if remaining else None
         await bucket.configure("lifecycle", new_config)
     else:
@@ -92,7 +92,7 @@ async def _confirm_expiration(context: PageRequest, bucket: str, form: dict[str,
         context,
         f"Expire {f'objects with the prefix “{prefix}”' if prefix else f'all objects in {bucket}'} "
         f"after {days}?",
-        f"This affects about {await count_of(context, bucket, prefix)}. Objects already past "
+        f"This affects about {await describe_count(context, bucket, prefix)}. Objects already past "
         "this age expire within a day.",
         "Add rule",
         f"{bucket_url(bucket)}/lifecycle",
@@ -104,7 +104,7 @@ async def _confirm_expiration(context: PageRequest, bucket: str, form: dict[str,
 
 def new_rule(form: dict[str, str]) -> Element:
     """Build a lifecycle rule from the form, or raise Refused if it is invalid."""
-    for name, label in NUMBERS.items():
+    for name, label in NUMBER_LABELS.items():
         if re.fullmatch(r"([1-9][0-9]{0,8})?", form[name]) is None:
             raise Refused("NoNumber", f"Enter a positive integer for {label}.")
     parts = [element("Filter", element("Prefix", form["below"])), element("Status", "Enabled")]
@@ -120,7 +120,7 @@ def new_rule(form: dict[str, str]) -> Element:
             delete_markers = element("ExpiredObjectDeleteMarker", "true")
             parts.append(element("Expiration", delete_markers))
     elif form["newest"]:
-        raise Refused("NoDays", f"Also enter {NUMBERS['old_days']}.")
+        raise Refused("NoDays", f"Also enter {NUMBER_LABELS['old_days']}.")
     if form["uploads"]:
         days = element("DaysAfterInitiation", form["uploads"])
         parts.append(element("AbortIncompleteMultipartUpload", days))
@@ -141,37 +141,39 @@ def example_of(form: dict[str, str]) -> dict[str, Any]:
     return rule
 
 
-def rule_of(rule: Element) -> Rule:
+def describe_rule(rule: Element) -> Rule:
     """Describe a lifecycle rule for display."""
     actions = []
-    if days := rule.at("Expiration", "Days"):
+    if days := rule.text_at("Expiration", "Days"):
         actions.append(f"objects expire after {_days(days)}")
-    if date := rule.at("Expiration", "Date"):
+    if date := rule.text_at("Expiration", "Date"):
         actions.append(f"objects expire on {date[:10]}")
-    if rule.at("Expiration", "ExpiredObjectDeleteMarker") == "true":
+    if rule.text_at("Expiration", "ExpiredObjectDeleteMarker") == "true":
         actions.append("expired delete markers are removed")
-    if days := rule.at("NoncurrentVersionExpiration", "NoncurrentDays"):
-        newest = rule.at("NoncurrentVersionExpiration", "NewerNoncurrentVersions")
+    if days := rule.text_at("NoncurrentVersionExpiration", "NoncurrentDays"):
+        newest = rule.text_at("NoncurrentVersionExpiration", "NewerNoncurrentVersions")
         exception = f", except the newest {newest}" if newest else ""
         actions.append(f"noncurrent versions expire after {_days(days)}{exception}")
-    for transition in rule.all("Transition"):
+    for transition in rule.find_all("Transition"):
         when = (
-            f"on {transition.at('Date')[:10]}"
-            if transition.at("Date")
-            else f"after {_days(transition.at('Days'))}"
+            f"on {transition.text_at('Date')[:10]}"
+            if transition.text_at("Date")
+            else f"after {_days(transition.text_at('Days'))}"
         )
-        actions.append(f"objects transition to {transition.at('StorageClass')} {when}")
-    for transition in rule.all("NoncurrentVersionTransition"):
-        newest = transition.at("NewerNoncurrentVersions")
+        actions.append(f"objects transition to {transition.text_at('StorageClass')} {when}")
+    for transition in rule.find_all("NoncurrentVersionTransition"):
+        newest = transition.text_at("NewerNoncurrentVersions")
         exception = f", except the newest {newest}" if newest else ""
-        days = _days(transition.at("NoncurrentDays"))
+        days = _days(transition.text_at("NoncurrentDays"))
         actions.append(
-            f"noncurrent versions transition to {transition.at('StorageClass')} after "
+            f"noncurrent versions transition to {transition.text_at('StorageClass')} after "
             f"{days}{exception}"
         )
-    if days := rule.at("AbortIncompleteMultipartUpload", "DaysAfterInitiation"):
+    if days := rule.text_at("AbortIncompleteMultipartUpload", "DaysAfterInitiation"):
         actions.append(f"incomplete uploads are aborted after {_days(days)}")
-    return Rule(rule.at("ID"), _describe_filter(rule), actions, rule.at("Status") == "Enabled")
+    return Rule(
+        rule.text_at("ID"), _describe_filter(rule), actions, rule.text_at("Status") == "Enabled"
+    )
 
 
 def _days(text: str) -> str:
@@ -180,15 +182,17 @@ def _days(text: str) -> str:
 
 def _describe_filter(rule: Element) -> str:
     """Describe the objects that a rule's filter selects."""
-    filters = rule.all("Filter")
-    conjunction = filters[0].all("And") if filters else []
+    filters = rule.find_all("Filter")
+    conjunction = filters[0].find_all("And") if filters else []
     source = conjunction[0] if conjunction else filters[0] if filters else rule
     conditions = []
-    if prefix := source.at("Prefix"):
+    if prefix := source.text_at("Prefix"):
         conditions.append(f"begins with “{prefix}”")
-    conditions += [f"has the tag {tag.at('Key')}={tag.at('Value')}" for tag in source.all("Tag")]
-    if minimum := source.at("ObjectSizeGreaterThan"):
+    conditions += [
+        f"has the tag {tag.text_at('Key')}={tag.text_at('Value')}" for tag in source.find_all("Tag")
+    ]
+    if minimum := source.text_at("ObjectSizeGreaterThan"):
         conditions.append(f"is larger than {int(minimum):,} bytes")
-    if maximum := source.at("ObjectSizeLessThan"):
+    if maximum := source.text_at("ObjectSizeLessThan"):
         conditions.append(f"is smaller than {int(maximum):,} bytes")
     return f"Each object that {' and '.join(conditions)}" if conditions else "All objects"

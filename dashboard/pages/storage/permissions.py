@@ -33,8 +33,8 @@ _GRANTS = {  # Permissions of the bucket ACL.
 }
 
 
-class Line(NamedTuple):
-    """One permission. `statement` identifies the policy statement that grants it; see `mark_of`."""
+class Permission(NamedTuple):
+    """One permission. `statement` identifies the policy statement that grants it; see `statement_hash`."""
 
     principal: str
     actions: str
@@ -57,7 +57,7 @@ class Line(NamedTuple):
         return self.principal.startswith(EVERYONE) and not self.denies and not self.is_blocked
 
 
-class Rules(NamedTuple):
+class AccessSettings(NamedTuple):
     """A bucket's access settings.
 
     Attributes:
@@ -74,7 +74,9 @@ class Rules(NamedTuple):
     block: frozenset[str] = frozenset()
 
 
-def lines_of(rules: Rules, bucket: str, projects: Mapping[str, str]) -> list[Line]:
+def list_permissions(
+    rules: AccessSettings, bucket: str, projects: Mapping[str, str]
+) -> list[Permission]:
     """Return the permissions for principals outside the project, public ones first.
 
     `projects` maps project IDs to names.
@@ -92,7 +94,7 @@ def lines_of(rules: Rules, bucket: str, projects: Mapping[str, str]) -> list[Lin
     return sorted(lines, key=lambda line: not line.is_public)
 
 
-def summary(lines: Sequence[Line], project: str) -> str:
+def summary(lines: Sequence[Permission], project: str) -> str:
     """Summarise the permissions in one sentence."""
     public = [line for line in lines if line.is_public]
     if public:
@@ -113,7 +115,7 @@ def statements(policy: str) -> list[dict[str, Any]]:
     return value if isinstance(value, list) else [value]
 
 
-def mark_of(statement: Mapping[str, Any]) -> str:
+def statement_hash(statement: Mapping[str, Any]) -> str:
     """Return a hash that identifies a statement regardless of its position."""
     text = json.dumps(statement, sort_keys=True)
     return hashlib.sha256(text.encode()).hexdigest()[:16]
@@ -130,7 +132,9 @@ def with_statement(policy: str, statement: dict[str, Any]) -> str:
 
 def without_statement(policy: str, digest: str) -> str:
     """Return the policy without the statement whose hash is `digest`, or "" if none remain."""
-    remaining = [statement for statement in statements(policy) if mark_of(statement) != digest]
+    remaining = [
+        statement for statement in statements(policy) if statement_hash(statement) != digest
+    ]
     return _policy_json({**json.loads(policy), "Statement": remaining}) if remaining else ""
 
 
@@ -144,11 +148,11 @@ def public_read(bucket: str, prefix: str = "") -> dict[str, Any]:
         "Effect": "Allow",
         "Principal": "*",
         "Action": "s3:GetObject",
-        "Resource": f"{ARN}{bucket}/{literal(prefix)}*",
+        "Resource": f"{ARN}{bucket}/{escape_pattern(prefix)}*",
     }
 
 
-def literal(text: str) -> str:
+def escape_pattern(text: str) -> str:
     """Escape `*`, `?` and `$` for literal use in a policy pattern."""
     return re.sub(r"[*?$]", lambda match: f"${{{match[0]}}}", text)
 
@@ -157,7 +161,9 @@ def _texts(value: Any) -> list[str]:
     return [str(item) for item in (value if isinstance(value, list) else [value])]
 
 
-def _statement_line(statement: Mapping[str, Any], bucket: str, projects: Mapping[str, str]) -> Line:
+def _statement_line(
+    statement: Mapping[str, Any], bucket: str, projects: Mapping[str, str]
+) -> Permission:
     not_principal, not_action, not_resource = (
         f"Not{name}" in statement for name in ("Principal", "Action", "Resource")
     )
@@ -168,11 +174,11 @@ def _statement_line(statement: Mapping[str, Any], bucket: str, projects: Mapping
     resources = _describe_resources(
         _texts(statement["NotResource" if not_resource else "Resource"]), bucket
     )
-    return Line(
+    return Permission(
         f"Everyone except {principals}" if not_principal else principals,
         f"perform all actions except {actions}" if not_action else actions,
         f"all resources except {resources}" if not_resource else resources,
-        statement=mark_of(statement),
+        statement=statement_hash(statement),
         denies=statement["Effect"] == "Deny",
         conditional=bool(statement.get("Condition")),
     )
@@ -182,14 +188,14 @@ def _describe_principal(principal: Any, projects: Mapping[str, str]) -> str:
     if principal == "*":
         return EVERYONE
     labels = [
-        _name(kind, identifier, projects)
+        _principal_label(kind, identifier, projects)
         for kind, identifiers in principal.items()
         for identifier in _texts(identifiers)
     ]
     return EVERYONE if EVERYONE in labels else ", ".join(labels)
 
 
-def _name(kind: str, text: str, projects: Mapping[str, str]) -> str:
+def _principal_label(kind: str, text: str, projects: Mapping[str, str]) -> str:
     if kind == "AWS" and text == "*":
         return EVERYONE
     if kind == "CanonicalUser":
@@ -236,13 +242,13 @@ def _describe_path(path: str, bucket: str) -> str:
 # -- Access control lists -------------------------------------------------------------------------
 
 
-def _grant_line(grant: tuple[str, str]) -> Line:
+def _grant_line(grant: tuple[str, str]) -> Permission:
     grantee, permission = grant
     grantee_label = _GROUPS.get(grantee, f"the project {grantee[:8]}…")
-    return Line(grantee_label, _GRANTS.get(permission, permission), "(bucket ACL)")
+    return Permission(grantee_label, _GRANTS.get(permission, permission), "(bucket ACL)")
 
 
-def _swift_acl_lines(rules: Rules, projects: Mapping[str, str]) -> list[Line]:
+def _swift_acl_lines(rules: AccessSettings, projects: Mapping[str, str]) -> list[Permission]:
     """Describe the Swift container ACLs.
 
     `.r:*` and `.rlistings` apply to anonymous clients; the other entries name users.
@@ -254,7 +260,7 @@ def _swift_acl_lines(rules: Rules, projects: Mapping[str, str]) -> list[Line]:
             if item in {"", ".rlistings"}:
                 continue
             is_referrer = item.startswith(".r:")
-            line = Line(
+            line = Permission(
                 _swift_name(item, projects),
                 "read, list" if actions == "read" and (lists_names or not is_referrer) else actions,
                 "(container ACL)",

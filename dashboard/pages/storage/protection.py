@@ -17,7 +17,7 @@ METHODS = {
     "AES256": "Encrypted (SSE-S3)",
     "aws:kms": "Encrypted with this key (SSE-KMS)",
 }
-APPLIED = "ApplyServerSideEncryptionByDefault"
+DEFAULT_ENCRYPTION = "ApplyServerSideEncryptionByDefault"
 
 
 async def protection(context: PageRequest, message: str = "") -> Response:
@@ -29,7 +29,7 @@ async def protection(context: PageRequest, message: str = "") -> Response:
         bucket.configuration("encryption"),
     )
     retention_path = ("Rule", "DefaultRetention")
-    applied = ("Rule", APPLIED)
+    applied = ("Rule", DEFAULT_ENCRYPTION)
     return await show(
         context,
         "protection.html",
@@ -37,13 +37,13 @@ async def protection(context: PageRequest, message: str = "") -> Response:
         bucket=bucket.name,
         place=bucket_url(bucket.name),
         message=message,
-        keeps_versions=versioning is not None and versioning.at("Status") == "Enabled",
+        keeps_versions=versioning is not None and versioning.text_at("Status") == "Enabled",
         is_locked=lock is not None,
-        mode=lock.at(*retention_path, "Mode") if lock else "",
-        days=lock.at(*retention_path, "Days") if lock else "",
-        years=lock.at(*retention_path, "Years") if lock else "",
-        method=encryption.at(*applied, "SSEAlgorithm") if encryption else "",
-        key=encryption.at(*applied, "KMSMasterKeyID") if encryption else "",
+        mode=lock.text_at(*retention_path, "Mode") if lock else "",
+        days=lock.text_at(*retention_path, "Days") if lock else "",
+        years=lock.text_at(*retention_path, "Years") if lock else "",
+        method=encryption.text_at(*applied, "SSEAlgorithm") if encryption else "",
+        key=encryption.text_at(*applied, "KMSMasterKeyID") if encryption else "",
         methods=METHODS,
     )
 
@@ -107,5 +107,5 @@ async def _encrypt(context: PageRequest, bucket: Bucket) -> None:
     parts = [element("SSEAlgorithm", method)]
     if key:
         parts.append(element("KMSMasterKeyID", key))
-    rule = element("Rule", element(APPLIED, *parts))
+    rule = element("Rule", element(DEFAULT_ENCRYPTION, *parts))
     await bucket.configure("encryption", element("ServerSideEncryptionConfiguration", rule))

@@ -21,7 +21,7 @@ from dashboard.session import Session
 
 HOST = "localhost"  # This host name selects path-style addressing.
 SIGNATURE_TTL_S = 60
-ABSENT = frozenset(  # Error codes that mean a configuration has not been set.
+NOT_CONFIGURED_CODES = frozenset(  # Error codes that mean a configuration has not been set.
     {
         "NoSuchBucketPolicy",
         "NoSuchCORSConfiguration",
@@ -35,7 +35,7 @@ ABSENT = frozenset(  # Error codes that mean a configuration has not been set.
     }
 )
 # XML parsers would normalise these characters.
-LINES = {"\r": "&#13;", "\n": "&#10;", "\t": "&#9;"}
+WHITESPACE_ESCAPES = {"\r": "&#13;", "\n": "&#10;", "\t": "&#9;"}
 
 
 class Element(NamedTuple):
@@ -43,17 +43,17 @@ class Element(NamedTuple):
 
     name: str
     text: str = ""
-    parts: tuple[Element, ...] = ()
+    children: tuple[Element, ...] = ()
 
-    def all(self, name: str) -> list[Element]:
+    def find_all(self, name: str) -> list[Element]:
         """Return the children with this name."""
-        return [child for child in self.parts if child.name == name]
+        return [child for child in self.children if child.name == name]
 
-    def at(self, *names: str) -> str:
+    def text_at(self, *names: str) -> str:
         """Return the text at a path of child names, taking first matches, or ""."""
         current = self
         for name in names:
-            matches = current.all(name)
+            matches = current.find_all(name)
             if not matches:
                 return ""
             current = matches[0]
@@ -61,7 +61,9 @@ class Element(NamedTuple):
 
     def render(self) -> str:
         """Serialise the element as XML."""
-        inner = "".join(child.render() for child in self.parts) or escape(self.text, LINES)
+        inner = "".join(child.render() for child in self.children) or escape(
+            self.text, WHITESPACE_ESCAPES
+        )
         return f"<{self.name}>{inner}</{self.name}>"
 
 
@@ -85,7 +87,7 @@ def _element(source: Any) -> Element:
     return Element(name, source.text or "", tuple(_element(child) for child in source))
 
 
-async def account_of(context: PageRequest) -> Account:
+async def get_or_create_account(context: PageRequest) -> Account:
     """Return the user's S3 account for this project, creating a key if needed.
 
     Raises:
@@ -104,12 +106,12 @@ async def account_of(context: PageRequest) -> Account:
     if not project_keys:
         reply = await context.call_api("POST", path, {"tenant_id": session.project_id})
         if reply.status == 403:
-            raise Refused("NoKey", _no_key(session))
+            raise Refused("NoKey", _no_key_message(session))
         project_keys = [raise_for_status("The identity service", reply).body["credential"]]
-    return Account(project_keys[0]["access"], project_keys[0]["secret"], context.site.region)
+    return Account(project_keys[0]["access"], project_keys[0]["secret"], context.console.region)
 
 
-def _no_key(session: Session) -> str:
+def _no_key_message(session: Session) -> str:
     """Return the error message for the reader role, which may use a key but not create one."""
     return (
         "This page requires an S3 access key, which you cannot create. An administrator "
@@ -141,7 +143,7 @@ class Bucket:
 
         Raises NotFound, Refused or Unavailable with the API's error code and message.
         """
-        console = self._visit.site
+        console = self._visit.console
         full_query = {
             "x-amz-expected-bucket-owner": self._visit.session.project_id,
             **(query or {}),
@@ -162,7 +164,7 @@ class Bucket:
             raise with_request_id(_error_from_reply(reply), reply.headers)
         return reply
 
-    async def claim(self) -> None:
+    async def register_name(self) -> None:
         """Register the bucket's name globally, or raise Refused.
 
         Creating a container through Swift does not register the name.
@@ -178,7 +180,7 @@ class Bucket:
         try:
             return parse((await self.request("GET", query={name: ""})).body)
         except RingstackError as error:
-            if error.code in ABSENT:
+            if error.code in NOT_CONFIGURED_CODES:
                 return None
             raise
 
@@ -192,13 +194,15 @@ class Bucket:
 
 async def bucket_of(context: PageRequest) -> Bucket:
     """Return a client for the bucket named in the request path."""
-    return Bucket(context, await account_of(context), context.path_params["bucket"])
+    return Bucket(context, await get_or_create_account(context), context.path_params["bucket"])
 
 
 def _error_from_reply(reply: Reply) -> RingstackError:
     """Convert an error response to an exception. HEAD responses have no error body."""
     error_document = parse(reply.body) if reply.body.startswith(b"<?xml") else Element("Error")
-    code = error_document.at("Code") or str(reply.status)
+    code = error_document.text_at("Code") or str(reply.status)
     kinds: dict[int, type[RingstackError]] = {404: NotFound}
     kind = kinds.get(reply.status, Unavailable if reply.status >= 500 else Refused)
-    return kind(code, error_document.at("Message") or f"The object store returned {reply.status}.")
+    return kind(
+        code, error_document.text_at("Message") or f"The object store returned {reply.status}."
+    )

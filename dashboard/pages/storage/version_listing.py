@@ -25,7 +25,7 @@ class Version(NamedTuple):
     is_delete_marker: bool = False
 
 
-class Page(NamedTuple):
+class VersionPage(NamedTuple):
     """Versions sorted by name, newest first.
 
     `after` is the (name, version ID) to continue from, and is empty on the last page.
@@ -45,28 +45,32 @@ class Page(NamedTuple):
 
 async def list_versions(
     bucket: Bucket, prefix: str, limit: int, after: tuple[str, str] = ("", "")
-) -> Page:
+) -> VersionPage:
     """List a page of versions under a prefix, or raise RingstackError."""
     query = {"versions": "", "encoding-type": "url", "prefix": prefix, "max-keys": str(limit)}
     markers = zip(("key-marker", "version-id-marker"), after, strict=True)
     query |= {name: value for name, value in markers if value}
     document = parse((await bucket.request("GET", query=query)).body)
-    rows = [_version(part) for part in document.parts if part.name in {"Version", "DeleteMarker"}]
-    return Page(rows, (unquote(document.at("NextKeyMarker")), document.at("NextVersionIdMarker")))
+    rows = [
+        _version(part) for part in document.children if part.name in {"Version", "DeleteMarker"}
+    ]
+    return VersionPage(
+        rows, (unquote(document.text_at("NextKeyMarker")), document.text_at("NextVersionIdMarker"))
+    )
 
 
 def _version(entry: Element) -> Version:
     return Version(
-        unquote(entry.at("Key")),
-        entry.at("VersionId"),
-        entry.at("LastModified").removesuffix("Z"),
-        int(entry.at("Size") or 0),
-        is_newest=entry.at("IsLatest") == "true",
+        unquote(entry.text_at("Key")),
+        entry.text_at("VersionId"),
+        entry.text_at("LastModified").removesuffix("Z"),
+        int(entry.text_at("Size") or 0),
+        is_newest=entry.text_at("IsLatest") == "true",
         is_delete_marker=entry.name == "DeleteMarker",
     )
 
 
-async def object_versions(bucket: Bucket, name: str, before: str = "") -> Page:
+async def object_versions(bucket: Bucket, name: str, before: str = "") -> VersionPage:
     """List up to 100 versions of an object, older than version `before` if given.
 
     The page is empty if the listing is denied.
@@ -74,6 +78,6 @@ async def object_versions(bucket: Bucket, name: str, before: str = "") -> Page:
     try:
         page = await list_versions(bucket, name, ROWS_MAX, (name if before else "", before))
     except Refused:
-        return Page([])
+        return VersionPage([])
     rows = [row for row in page.rows if row.name == name]
-    return Page(rows, page.after if page.after[0] == name else ("", ""))
+    return VersionPage(rows, page.after if page.after[0] == name else ("", ""))

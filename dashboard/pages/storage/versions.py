@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.storage.buckets import bucket_url, name_in, path_to
+from dashboard.pages.storage.buckets import breadcrumbs, bucket_url, requested_object_name
 from dashboard.pages.storage.s3_client import Bucket, bucket_of, element, parse
 from dashboard.pages.storage.version_listing import ROWS_MAX, list_versions, object_versions
 from dashboard.render import confirm, show
@@ -44,7 +44,7 @@ async def versions(context: PageRequest) -> Response:
         "versions.html",
         bucket=bucket.name,
         place=bucket_url(bucket.name),
-        state=state.at("Status") if state else "",
+        state=state.text_at("Status") if state else "",
         is_locked=lock is not None,
         begins=prefix,
         deleted=deleted,
@@ -120,7 +120,11 @@ async def _purge(bucket: Bucket, delete_marker: str) -> None:
 
 async def version(context: PageRequest) -> Response:
     """Render a version's details, retention and legal hold."""
-    bucket, name, version_id = await bucket_of(context), name_in(context), _id_in(context)
+    bucket, name, version_id = (
+        await bucket_of(context),
+        requested_object_name(context),
+        _requested_version_id(context),
+    )
     version_query = {"versionId": version_id}
     head, owner, lock = await asyncio.gather(
         bucket.request("HEAD", name, query=version_query),
@@ -129,19 +133,19 @@ async def version(context: PageRequest) -> Response:
     )
     headers, folder = head.headers, name[: name.rstrip("/").rfind("/") + 1]
     until = headers.get("x-amz-object-lock-retain-until-date", "").removesuffix("Z")
-    now = dt.datetime.fromtimestamp(context.site.env.wall_us() / 1e6, dt.UTC)
+    now = dt.datetime.fromtimestamp(context.console.env.wall_us() / 1e6, dt.UTC)
     return await show(
         context,
         "version.html",
         bucket=bucket.name,
         place=bucket_url(bucket.name),
-        path=path_to(bucket.name, folder),
+        path=breadcrumbs(bucket.name, folder),
         name=name,
         label=name.removeprefix(folder),
         id=version_id,
         bytes=int(headers.get("content-length", 0)),
         changed=headers.get("last-modified", ""),
-        is_own=bool(parse(owner.body).at("Owner", "DisplayName")),
+        is_own=bool(parse(owner.body).text_at("Owner", "DisplayName")),
         can_lock=lock is not None,
         mode=headers.get("x-amz-object-lock-mode", "") if until > now.isoformat() else "",
         until=until,
@@ -150,7 +154,7 @@ async def version(context: PageRequest) -> Response:
     )
 
 
-def _id_in(context: PageRequest) -> str:
+def _requested_version_id(context: PageRequest) -> str:
     """Return the version ID in the request, or raise NotFound."""
     version_id = context.field("id") or context.query.get("id", "")
     if not version_id:
@@ -170,11 +174,16 @@ def object_url(bucket: str, name: str) -> str:
 
 async def act(context: PageRequest) -> Response:
     """Restore or permanently delete a version, or set its retention or legal hold."""
-    actions = {"restore": _restore, "remove": _remove, "retain": _retain, "hold": _hold}
+    actions = {
+        "restore": _restore,
+        "remove": _remove,
+        "retain": _set_retention,
+        "hold": _set_legal_hold,
+    }
     action = actions.get(context.path_params["action"])
     if action is None:
         raise NotFound("NoPage", "Unknown action.")
-    return await action(context, name_in(context), _id_in(context))
+    return await action(context, requested_object_name(context), _requested_version_id(context))
 
 
 async def _restore(context: PageRequest, name: str, version_id: str) -> Response:
@@ -203,9 +212,13 @@ async def _remove(context: PageRequest, name: str, version_id: str) -> Response:
     return login.redirect(bucket_url(bucket_name, name[: name.rfind("/") + 1]))
 
 
-async def _retain(context: PageRequest, name: str, version_id: str) -> Response:
+async def _set_retention(context: PageRequest, name: str, version_id: str) -> Response:
     """Retain a version until the end of a day, or clear retention if no day is given."""
-    bucket_name, mode, day = context.path_params["bucket"], context.field("mode"), context.field("until")
+    bucket_name, mode, day = (
+        context.path_params["bucket"],
+        context.field("mode"),
+        context.field("until"),
+    )
     retention = element("Retention")
     if day:
         if mode == "COMPLIANCE" and context.field("sure") != "yes":
@@ -227,7 +240,7 @@ async def _retain(context: PageRequest, name: str, version_id: str) -> Response:
     return login.redirect(version_url(bucket_name, name, version_id))
 
 
-async def _hold(context: PageRequest, name: str, version_id: str) -> Response:
+async def _set_legal_hold(context: PageRequest, name: str, version_id: str) -> Response:
     legal_hold = element("LegalHold", element("Status", "ON" if context.field("on") else "OFF"))
     query = {"legal-hold": "", "versionId": version_id}
     await (await bucket_of(context)).request(

@@ -10,9 +10,9 @@ from urllib.parse import quote
 from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.pages.compute.servers import TOP as COMPUTE
+from dashboard.pages.compute.servers import API_PATH as COMPUTE
 from dashboard.pages.compute.servers import VERSION as COMPUTE_VERSION
-from dashboard.pages.compute.servers import detaching, leaving_of, server_names
+from dashboard.pages.compute.servers import detach_query, detaching_volume_id, server_names
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
 
@@ -137,9 +137,9 @@ async def volume(context: PageRequest, message: str = "") -> Response:
         server_names(context),
     )
     volume_info = body["volume"]
-    if volume_info["status"] == "in-use" and leaving_of(context) == volume_info["id"]:
+    if volume_info["status"] == "in-use" and detaching_volume_id(context) == volume_info["id"]:
         volume_info["status"] = "detaching"
-    window = recovery_window(volume_info, types["volume_types"], context.site.env.wall_us())
+    window = recovery_window(volume_info, types["volume_types"], context.console.env.wall_us())
     marks = {}
     if window is not None:
         begin = dt.datetime.fromisoformat(window.begin)
@@ -188,7 +188,7 @@ async def _perform_action(context: PageRequest) -> str:
         return (
             back
             if action == "attach"
-            else f"{back}?{detaching(context, context.path_params['volume'])}"
+            else f"{back}?{detach_query(context, context.path_params['volume'])}"
         )
     if action == "then":
         await call_api(context, "POST", "/volumes", {"volume": _clone_request(context)})
@@ -211,7 +211,9 @@ async def _perform_action(context: PageRequest) -> str:
 
 async def _attach_or_detach(context: PageRequest, volume_id: str, *, is_wanted: bool) -> None:
     """Attach a volume to a server, or detach it."""
-    attachments_path = f"{COMPUTE}/servers/{quote(context.field('server'), safe='')}/os-volume_attachments"
+    attachments_path = (
+        f"{COMPUTE}/servers/{quote(context.field('server'), safe='')}/os-volume_attachments"
+    )
     method, path, body = "DELETE", f"{attachments_path}/{volume_id}", None
     if is_wanted:
         method, path = "POST", attachments_path

@@ -14,7 +14,7 @@ from dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, elemen
 from dashboard.render import show
 from dashboard.request_context import PageRequest
 
-CHANGES = ("PUT", "POST", "DELETE")
+WRITE_METHODS = ("PUT", "POST", "DELETE")
 
 
 async def website(context: PageRequest, message: str = "", failed_action: str = "") -> Response:
@@ -23,8 +23,10 @@ async def website(context: PageRequest, message: str = "", failed_action: str = 
     `message` is an API error, and `failed_action` names the form that caused it.
     """
     bucket = await bucket_of(context)
-    website_config, cors = await asyncio.gather(bucket.configuration("website"), bucket.configuration("cors"))
-    is_open = website_config is None or await _is_open(context, bucket)
+    website_config, cors = await asyncio.gather(
+        bucket.configuration("website"), bucket.configuration("cors")
+    )
+    is_open = website_config is None or await _is_public(context, bucket)
     form = context.field if message else lambda _: ""
     return await show(
         context,
@@ -32,13 +34,15 @@ async def website(context: PageRequest, message: str = "", failed_action: str = 
         400 if message else 200,
         bucket=bucket.name,
         place=bucket_url(bucket.name),
-        address=address_of(context, bucket.name),
+        address=website_url(context, bucket.name),
         is_site=website_config is not None,
         is_open=is_open,
-        index=form("index") or (website_config.at("IndexDocument", "Suffix") if website_config else ""),
-        error=form("error") or (website_config.at("ErrorDocument", "Key") if website_config else ""),
+        index=form("index")
+        or (website_config.text_at("IndexDocument", "Suffix") if website_config else ""),
+        error=form("error")
+        or (website_config.text_at("ErrorDocument", "Key") if website_config else ""),
         redirects=_redirects(website_config) if website_config else "",
-        rules=[_describe_cors_rule(rule) for rule in cors.all("CORSRule")] if cors else [],
+        rules=[_describe_cors_rule(rule) for rule in cors.find_all("CORSRule")] if cors else [],
         origin=form("origin"),
         message=message,
         about=failed_action,
@@ -55,7 +59,7 @@ async def website(context: PageRequest, message: str = "", failed_action: str = 
     )
 
 
-async def _is_open(context: PageRequest, bucket: Bucket) -> bool:
+async def _is_public(context: PageRequest, bucket: Bucket) -> bool:
     """Return True if the bucket policy or the container ACL grants public access."""
     container = await context.objects("HEAD", bucket.name)
     if ".r:" in container.headers.get("x-container-read", ""):
@@ -64,21 +68,25 @@ async def _is_open(context: PageRequest, bucket: Bucket) -> bool:
         status = parse((await bucket.request("GET", query={"policyStatus": ""})).body)
     except NotFound:
         return False
-    return status.at("IsPublic").lower() == "true"
+    return status.text_at("IsPublic").lower() == "true"
 
 
-def address_of(context: PageRequest, bucket: str) -> str:
+def website_url(context: PageRequest, bucket: str) -> str:
     """Return the website's URL, under the store's public address or localhost."""
-    store_url = urlsplit(context.site.object_url or f"http://localhost:{context.site.object_port}")
+    store_url = urlsplit(
+        context.console.object_url or f"http://localhost:{context.console.object_port}"
+    )
     port = f":{store_url.port}" if store_url.port else ""
     return f"{store_url.scheme}://{bucket}.s3-website.{store_url.hostname}{port}/"
 
 
 def _redirects(website_config: Element) -> str:
     """Describe the redirect settings that the form has no field for."""
-    if host := website_config.at("RedirectAllRequestsTo", "HostName"):
+    if host := website_config.text_at("RedirectAllRequestsTo", "HostName"):
         return f"All requests are redirected to {host}."
-    rules = sum(len(routing_rules.parts) for routing_rules in website_config.all("RoutingRules"))
+    rules = sum(
+        len(routing_rules.children) for routing_rules in website_config.find_all("RoutingRules")
+    )
     return (
         f"{rules} existing routing rule{'s' * (rules != 1)} remain{'s' * (rules == 1)}."
         if rules
@@ -88,16 +96,16 @@ def _redirects(website_config: Element) -> str:
 
 def _describe_cors_rule(rule: Element) -> tuple[str, str]:
     """Return a CORS rule's allowed origins and methods for display."""
-    origins = ", ".join(origin.text for origin in rule.all("AllowedOrigin"))
+    origins = ", ".join(origin.text for origin in rule.find_all("AllowedOrigin"))
     return "any origin" if origins == "*" else origins, ", ".join(
-        method.text for method in rule.all("AllowedMethod")
+        method.text for method in rule.find_all("AllowedMethod")
     )
 
 
 async def change(context: PageRequest) -> Response:
     """Enable or disable the website, or add or remove CORS rules."""
     actions = {
-        "serve": _serve,
+        "serve": _enable_website,
         "end": _disable_website,
         "allow": _add_cors_rule,
         "forbid": _remove_cors_rules,
@@ -114,18 +122,18 @@ async def change(context: PageRequest) -> Response:
     return login.redirect(f"{bucket_url(context.path_params['bucket'])}/website")
 
 
-async def _serve(context: PageRequest) -> None:
+async def _enable_website(context: PageRequest) -> None:
     """Set the index and error documents.
 
     Routing rules are kept, and a redirect of all requests is removed.
     """
     bucket = await bucket_of(context)
-    await bucket.claim()
+    await bucket.register_name()
     website_config = await bucket.configuration("website")
     parts = [element("IndexDocument", element("Suffix", context.field("index").strip()))]
     if error := context.field("error").strip():
         parts.append(element("ErrorDocument", element("Key", error)))
-    parts += website_config.all("RoutingRules") if website_config else []
+    parts += website_config.find_all("RoutingRules") if website_config else []
     await bucket.configure("website", element("WebsiteConfiguration", *parts))
 
 
@@ -137,7 +145,7 @@ async def _add_cors_rule(context: PageRequest) -> None:
     """Add a CORS rule for one origin."""
     bucket = await bucket_of(context)
     cors = await bucket.configuration("cors")
-    methods = ("GET", "HEAD", *(CHANGES if context.field("changes") else ()))
+    methods = ("GET", "HEAD", *(WRITE_METHODS if context.field("changes") else ()))
     rule = element(
         "CORSRule",
         element("AllowedOrigin", context.field("origin").strip().rstrip("/")),
@@ -145,7 +153,7 @@ async def _add_cors_rule(context: PageRequest) -> None:
         element("AllowedHeader", "*"),
         element("ExposeHeader", "ETag"),
     )
-    existing_rules = cors.all("CORSRule") if cors else []
+    existing_rules = cors.find_all("CORSRule") if cors else []
     await bucket.configure("cors", element("CORSConfiguration", *existing_rules, rule))
 
 
@@ -153,6 +161,8 @@ async def _remove_cors_rules(context: PageRequest) -> None:
     """Remove the CORS rules whose displayed origins and methods were selected."""
     bucket = await bucket_of(context)
     cors, selected = await bucket.configuration("cors"), set(context.names("rule"))
-    existing_rules = cors.all("CORSRule") if cors else []
-    remaining = [rule for rule in existing_rules if " may ".join(_describe_cors_rule(rule)) not in selected]
+    existing_rules = cors.find_all("CORSRule") if cors else []
+    remaining = [
+        rule for rule in existing_rules if " may ".join(_describe_cors_rule(rule)) not in selected
+    ]
     await bucket.configure("cors", element("CORSConfiguration", *remaining) if remaining else None)

@@ -17,19 +17,19 @@ from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE = "The alarming service"
-TOP = "/alarming/v2"
+API_PATH = "/alarming/v2"
 ROWS_MAX = 100
 HISTORY_MAX = 20
 TYPE = "gnocchi_resources_threshold"
 FIELDS = ("name", "server", "meter", "side", "threshold", "minutes", "url")
 METERS = {"cpu_util": "CPU utilization, %", "memory.usage": "Memory in use, MB"}
-SIDES = {"gt": "above", "lt": "below"}
+COMPARISON_LABELS = {"gt": "above", "lt": "below"}
 SEVERITIES = {"ok": "ink", "alarm": "bad", "insufficient data": "off"}
 STATE_LABELS = {"ok": "OK", "alarm": "Alarm", "insufficient data": "Insufficient data"}
 
 
 async def _call_api(context: PageRequest, method: str, path: str, body: Any = None) -> Any:
-    return raise_for_status(SERVICE, await context.call_api(method, TOP + path, body)).body
+    return raise_for_status(SERVICE, await context.call_api(method, API_PATH + path, body)).body
 
 
 def _path(name: str) -> str:
@@ -74,7 +74,7 @@ async def alarms(context: PageRequest, message: str = "") -> Response:
         more=rows[-1]["alarm_id"] if len(rows) == ROWS_MAX else "",
         servers=names,
         meters=METERS,
-        sides=SIDES,
+        sides=COMPARISON_LABELS,
         severities=SEVERITIES,
         words=STATE_LABELS,
         submitted=form_values,
@@ -86,7 +86,10 @@ async def create_alarm(context: PageRequest) -> Response:
     """Create a threshold alarm on a server's metric."""
     try:
         await _call_api(
-            context, "POST", "/alarms", alarm_from_form({name: context.field(name) for name in FIELDS})
+            context,
+            "POST",
+            "/alarms",
+            alarm_from_form({name: context.field(name) for name in FIELDS}),
         )
     except Refused as error:
         if error.code == "LogIn":
@@ -123,7 +126,7 @@ async def alarm(context: PageRequest) -> Response:
         rule=alarm_info.get(f"{alarm_info['type']}_rule", {}),
         history=[(row["timestamp"], _describe_change(row)) for row in history],
         meters=METERS,
-        sides=SIDES,
+        sides=COMPARISON_LABELS,
         severities=SEVERITIES,
         words=STATE_LABELS,
     )
@@ -133,8 +136,12 @@ async def delete(context: PageRequest) -> Response:
     """Delete the selected alarms after a confirmation."""
     selected = context.form.get("alarm", [])
     if selected and context.field("sure") != "yes":
-        selected_alarms = [await _call_api(context, "GET", _path(alarm_id)) for alarm_id in selected]
+        selected_alarms = [
+            await _call_api(context, "GET", _path(alarm_id)) for alarm_id in selected
+        ]
         items = [(alarm_info["alarm_id"], alarm_info["name"]) for alarm_info in selected_alarms]
-        return await show(context, "confirm-delete.html", kind="alarm", items=items, plural="alarms")
+        return await show(
+            context, "confirm-delete.html", kind="alarm", items=items, plural="alarms"
+        )
     await delete_each(selected, lambda alarm_id: _call_api(context, "DELETE", _path(alarm_id)))
     return login.redirect(f"{PREFIX}/alarms")

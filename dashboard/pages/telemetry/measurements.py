@@ -13,8 +13,8 @@ from urllib.parse import quote, urlencode
 from core.http.message import Response
 from dashboard.charts import time_series
 from dashboard.charts.time_series import Point
+from dashboard.pages.compute.servers import API_PATH, VERSION, server_url
 from dashboard.pages.compute.servers import SERVICE as COMPUTE
-from dashboard.pages.compute.servers import TOP, VERSION, server_url
 from dashboard.pages.storage import volumes
 from dashboard.pages.storage.s3_client import bucket_of
 from dashboard.render import show, size
@@ -22,9 +22,9 @@ from dashboard.request_context import PageRequest, raise_for_status
 
 SERVICE = "The telemetry service"
 STEPS = 240  # Maximum number of steps per chart.
-RATE_S = 300  # Averaging window for rates, unless the step is longer.
-MEASURED_S = 60  # Interval between measurements.
-LEVEL_S = 600  # How long a size sample stays valid: twice its usual interval.
+RATE_WINDOW_S = 300  # Averaging window for rates, unless the step is longer.
+SAMPLE_INTERVAL_S = 60  # Interval between measurements.
+GAUGE_WINDOW_S = 600  # How long a size sample stays valid: twice its usual interval.
 
 
 class Span(NamedTuple):
@@ -75,7 +75,7 @@ def _format_rate(value: float) -> str:
 DISKS = ChartSpec(
     "Disks", {"read": "disk.device.read.bytes", "written": "disk.device.write.bytes"}, _speed
 )
-KINDS = (
+SERVER_CHARTS = (
     ChartSpec("CPU", {"busy": "cpu_util"}, _percent, 100),
     ChartSpec("Memory", {"in use": "memory.usage"}, _megabytes),
     DISKS,
@@ -85,32 +85,39 @@ VOLUME_CHARTS = (
     DISKS._replace(title="Disk I/O"),
     ChartSpec("Size", {"total": "volume.size"}, "{:.0f} GB".format),
 )
-BUCKET = "storage.containers."
+BUCKET_METER_PREFIX = "storage.containers."
 TRAFFIC = ChartSpec(
     "Traffic",
-    {"out": f"{BUCKET}objects.outgoing.bytes", "in": f"{BUCKET}objects.incoming.bytes"},
+    {
+        "out": f"{BUCKET_METER_PREFIX}objects.outgoing.bytes",
+        "in": f"{BUCKET_METER_PREFIX}objects.incoming.bytes",
+    },
     _speed,
 )
-REQUESTS = ChartSpec("Requests per minute", {"answered": f"{BUCKET}api.request"}, _format_rate)
+REQUESTS = ChartSpec(
+    "Requests per minute", {"answered": f"{BUCKET_METER_PREFIX}api.request"}, _format_rate
+)
 BUCKET_CHARTS = (
     TRAFFIC,
     REQUESTS,
-    ChartSpec("Size", {"total": f"{BUCKET}objects.size"}, lambda value: size(round(value))),
-    ChartSpec("Objects", {"total": f"{BUCKET}objects"}, "{:,.0f}".format),
+    ChartSpec(
+        "Size", {"total": f"{BUCKET_METER_PREFIX}objects.size"}, lambda value: size(round(value))
+    ),
+    ChartSpec("Objects", {"total": f"{BUCKET_METER_PREFIX}objects"}, "{:,.0f}".format),
 )
 
 
-def expression(server_id: str, step_s: int) -> str:
+def server_expression(server_id: str, step_s: int) -> str:
     """Return one PromQL query for all of a server's series.
 
     The label `counter` holds each series' meter.
     """
     gauges = f'{{__name__=~"ceilometer_(cpu_util|memory_usage)",instance="{server_id}"}}'
     counters = f'{{__name__=~"ceilometer_(disk_device|network)_.*_bytes",instance="{server_id}"}}'
-    window = f"[{max(step_s, RATE_S)}s]"
+    window = f"[{max(step_s, RATE_WINDOW_S)}s]"
     # A range includes both ends. Shorten it by 1 ms so that each sample counts in only one step.
     return (
-        f"avg by (counter) (avg_over_time({gauges}[{1000 * max(step_s, MEASURED_S) - 1}ms]))"
+        f"avg by (counter) (avg_over_time({gauges}[{1000 * max(step_s, SAMPLE_INTERVAL_S) - 1}ms]))"
         f" or sum by (counter) (rate({counters}{window}))"
     )
 
@@ -121,7 +128,7 @@ def volume_expression(volume_info: Mapping[str, Any], step_s: int) -> str:
     I/O rates come from each attached server's disk, and only since the attachment. Earlier samples
     of that device belong to another volume.
     """
-    window = f"[{max(step_s, RATE_S)}s]"
+    window = f"[{max(step_s, RATE_WINDOW_S)}s]"
     rates = []
     for attachment in volume_info["attachments"]:
         if attachment["server_id"] and attachment["device"] and attachment["attached_at"]:
@@ -134,16 +141,16 @@ def volume_expression(volume_info: Mapping[str, Any], step_s: int) -> str:
                 f" and on () vector(time()) >= {since.timestamp():.0f})"
                 for direction in ("read", "write")
             ]
-    gauge = _level("ceilometer_volume_size", _selector(volume_info["id"]), step_s)
+    gauge = _gauge_expression("ceilometer_volume_size", _selector(volume_info["id"]), step_s)
     return f"{gauge} or sum by (counter) ({' or '.join(rates)})" if rates else gauge
 
 
 def bucket_expression(selector: str, step_s: int) -> str:
     """Return one PromQL query for a bucket's series. Traffic samples are deltas."""
     counters = f'{{__name__=~"ceilometer_storage_containers_(.*_bytes|api_request)",{selector}}}'
-    span_s = max(step_s, RATE_S)
+    span_s = max(step_s, RATE_WINDOW_S)
     return (
-        f"{_level('ceilometer_storage_containers_objects(_size)?', selector, step_s)}"
+        f"{_gauge_expression('ceilometer_storage_containers_objects(_size)?', selector, step_s)}"
         f" or sum by (counter) (sum_over_time({counters}[{1000 * span_s - 1}ms])) / {span_s}"
     )
 
@@ -152,12 +159,12 @@ def _selector(resource: str) -> str:
     return f"resource={json.dumps(resource, ensure_ascii=False)}"
 
 
-def _level(names: str, selector: str, step_s: int) -> str:
-    range_selector = f'{{__name__=~"{names}",{selector}}}[{max(step_s, LEVEL_S)}s]'
+def _gauge_expression(names: str, selector: str, step_s: int) -> str:
+    range_selector = f'{{__name__=~"{names}",{selector}}}[{max(step_s, GAUGE_WINDOW_S)}s]'
     return f"max by (counter) (last_over_time({range_selector}))"
 
 
-class Time(NamedTuple):
+class TimeRange(NamedTuple):
     """Time range and step of a page's charts."""
 
     span: Span
@@ -166,14 +173,16 @@ class Time(NamedTuple):
     step_s: int
 
 
-def _time(context: PageRequest) -> Time:
+def _time_range(context: PageRequest) -> TimeRange:
     span = SPANS.get(context.query.get("span", "hour"), SPANS["hour"])
-    end_s = context.site.env.wall_us() // 1_000_000
-    return Time(span, end_s - span.seconds, end_s, max(MEASURED_S, span.seconds // STEPS))
+    end_s = context.console.env.wall_us() // 1_000_000
+    return TimeRange(
+        span, end_s - span.seconds, end_s, max(SAMPLE_INTERVAL_S, span.seconds // STEPS)
+    )
 
 
 def chart_context(
-    specs: Sequence[ChartSpec], points_by_meter: Mapping[str, list[Point]], time_range: Time
+    specs: Sequence[ChartSpec], points_by_meter: Mapping[str, list[Point]], time_range: TimeRange
 ) -> dict[str, Any]:
     """Return the template context with the charts that have data."""
     charts = (
@@ -195,12 +204,12 @@ def chart_context(
 
 async def server(context: PageRequest) -> Response:
     """Render a server's charts for the last hour, day, week or month."""
-    server_id, time_range = quote(context.path_params["server"], safe=""), _time(context)
+    server_id, time_range = quote(context.path_params["server"], safe=""), _time_range(context)
     # Keep only characters that IDs contain.
     name = "".join(char for char in server_id if char.isalnum() or char == "-")
     reply, lines = await asyncio.gather(
-        context.call_api("GET", f"{TOP}/servers/{server_id}", headers=VERSION),
-        _lines(context, expression(name, time_range.step_s), time_range),
+        context.call_api("GET", f"{API_PATH}/servers/{server_id}", headers=VERSION),
+        _query_range(context, server_expression(name, time_range.step_s), time_range),
     )
     server_info = raise_for_status(COMPUTE, reply).body["server"]
     page_url = server_url(server_info["id"])
@@ -209,15 +218,17 @@ async def server(context: PageRequest) -> Response:
         "measurements.html",
         server=server_info,
         place=page_url,
-        **chart_context(KINDS, lines, time_range),
+        **chart_context(SERVER_CHARTS, lines, time_range),
     )
 
 
 async def volume(context: PageRequest) -> Response:
     """Render a volume's charts for the last hour, day, week or month."""
-    name, time_range = quote(context.path_params["volume"], safe=""), _time(context)
+    name, time_range = quote(context.path_params["volume"], safe=""), _time_range(context)
     volume_info = (await volumes.call_api(context, "GET", f"/volumes/{name}"))["volume"]
-    lines = await _lines(context, volume_expression(volume_info, time_range.step_s), time_range)
+    lines = await _query_range(
+        context, volume_expression(volume_info, time_range.step_s), time_range
+    )
     return await show(
         context,
         "volume-measurements.html",
@@ -228,24 +239,31 @@ async def volume(context: PageRequest) -> Response:
 
 async def bucket(context: PageRequest) -> Response:
     """Render a bucket's charts. A step with a size but no traffic sample counts as idle."""
-    name, time_range = context.path_params["bucket"], _time(context)
+    name, time_range = context.path_params["bucket"], _time_range(context)
     selector = _selector(f"{context.session.project_id}_{name}")
-    lines = await _lines(context, bucket_expression(selector, time_range.step_s), time_range)
+    lines = await _query_range(context, bucket_expression(selector, time_range.step_s), time_range)
     if not lines:
         # Raise NotFound if the bucket does not exist.
         await (await bucket_of(context)).request("HEAD")
     for meter in REQUESTS.lines.values():
         lines[meter] = [(instant, 60 * value) for instant, value in lines.get(meter, ())]
-    idle = {instant: 0.0 for instant, _ in lines.get(f"{BUCKET}objects", ())}
+    idle = {instant: 0.0 for instant, _ in lines.get(f"{BUCKET_METER_PREFIX}objects", ())}
     for meter in (*TRAFFIC.lines.values(), *REQUESTS.lines.values()):
         lines[meter] = sorted((idle | dict(lines.get(meter, ()))).items())
     charts = chart_context(BUCKET_CHARTS, lines, time_range)
     return await show(context, "bucket-measurements.html", bucket=name, selector=selector, **charts)
 
 
-async def _lines(context: PageRequest, query: str, time_range: Time) -> dict[str, list[Point]]:
+async def _query_range(
+    context: PageRequest, query: str, time_range: TimeRange
+) -> dict[str, list[Point]]:
     """Run a range query and return the finite points by meter."""
-    params = {"query": query, "start": time_range.start_s, "end": time_range.end_s, "step": time_range.step_s}
+    params = {
+        "query": query,
+        "start": time_range.start_s,
+        "end": time_range.end_s,
+        "step": time_range.step_s,
+    }
     reply = await context.call_api("GET", f"/prometheus/api/v1/query_range?{urlencode(params)}")
     data: Any = raise_for_status(SERVICE, reply).body["data"]
     return {

@@ -29,7 +29,7 @@ class Line(NamedTuple):
     cost: Decimal
 
 
-def summed(items: Iterable[Mapping[str, Any]]) -> list[Line]:
+def sum_by_product(items: Iterable[Mapping[str, Any]]) -> list[Line]:
     """Sum usage items by resource type and product."""
     resource_ids, seconds = defaultdict[Any, set[str]](set), defaultdict[Any, Decimal](Decimal)
     costs = defaultdict[Any, Decimal](Decimal)
@@ -69,7 +69,7 @@ def month_of(text: str, now: dt.datetime) -> dt.datetime:
 
 async def usage(context: PageRequest) -> Response:
     """Render the project's usage and cost for one month."""
-    now = dt.datetime.fromtimestamp(context.site.env.wall_us() / 1_000_000, dt.UTC)
+    now = dt.datetime.fromtimestamp(context.console.env.wall_us() / 1_000_000, dt.UTC)
     start = month_of(context.query.get("month", ""), now)
     end = (start + dt.timedelta(days=31)).replace(day=1)
     params = {
@@ -85,7 +85,7 @@ async def usage(context: PageRequest) -> Response:
         items += page["usage"]
         if page["next"] is None:
             break
-    lines = summed(items)
+    lines = sum_by_product(items)
     return await show(
         context,
         "usage.html",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.body import decoded
+from core.api.body import decode_json
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
@@ -13,8 +13,13 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd.alarms import action, alarms
-from meterd.alarms.api.view import caller_actor, check_rights, redact_secrets, restricted_project
-from meterd.alarms.definition import STATES, alarm
+from meterd.alarms.api.view import (
+    caller_actor,
+    redact_secrets,
+    reject_restricted_token,
+    restricted_project,
+)
+from meterd.alarms.definition import STATES, parse_alarm
 from meterd.alarms.fault import invalid, not_authorized
 from meterd.alarms.page import page
 from meterd.alarms.query import (
@@ -25,19 +30,19 @@ from meterd.alarms.query import (
     Condition,
     QueryFilter,
     parse_filters,
-    sorts,
+    parse_sorts,
 )
 from meterd.alarms.statistics import check_rule
-from meterd.collection.settings import file_in
+from meterd.collection.settings import shared_settings
 from meterd.service import Service
 
-TOP = "/v2/alarms"
-ONE = TOP + "/{alarm_id}"
+COLLECTION_PATH = "/v2/alarms"
+ITEM_PATH = COLLECTION_PATH + "/{alarm_id}"
 ALL_PROJECTS = "all_projects"
 ALARM_BYTES_MAX = 32 << 10
 FILTERS = frozenset(ALARM_FIELDS) - {"alarm_id", "state_timestamp"}
 CHANGE_FILTERS = frozenset({"project_id", "severity", "timestamp", "type", "user_id"})
-ORDERS = {"lt": "<", "le": "<=", "gt": ">", "ge": ">="}
+RANGE_OPERATORS = {"lt": "<", "le": "<=", "gt": ">", "ge": ">="}
 
 
 class Alarms:
@@ -49,20 +54,20 @@ class Alarms:
 
     def routes(self) -> list[Route]:
         return [
-            Route("GET", TOP, "telemetry:get_alarms", self.index),
+            Route("GET", COLLECTION_PATH, "telemetry:get_alarms", self.index),
             Route(
-                *("POST", TOP, "telemetry:create_alarm", self.create, 201, any_object),
+                *("POST", COLLECTION_PATH, "telemetry:create_alarm", self.create, 201, any_object),
                 body_bytes_max=ALARM_BYTES_MAX,
             ),
-            Route("GET", ONE, "telemetry:get_alarm", self.show),
+            Route("GET", ITEM_PATH, "telemetry:get_alarm", self.show),
             Route(
-                *("PUT", ONE, "telemetry:change_alarm", self.replace, 200, any_object),
+                *("PUT", ITEM_PATH, "telemetry:change_alarm", self.replace, 200, any_object),
                 body_bytes_max=ALARM_BYTES_MAX,
             ),
-            Route("DELETE", ONE, "telemetry:delete_alarm", self.delete, 204),
-            Route("GET", f"{ONE}/state", "telemetry:get_alarm_state", self.state),
-            Route("PUT", f"{ONE}/state", "telemetry:change_alarm_state", self.set_state),
-            Route("GET", f"{ONE}/history", "telemetry:alarm_history", self.history),
+            Route("DELETE", ITEM_PATH, "telemetry:delete_alarm", self.delete, 204),
+            Route("GET", f"{ITEM_PATH}/state", "telemetry:get_alarm_state", self.state),
+            Route("PUT", f"{ITEM_PATH}/state", "telemetry:change_alarm_state", self.set_state),
+            Route("GET", f"{ITEM_PATH}/history", "telemetry:alarm_history", self.history),
         ]
 
     async def _load_addressed(self, db: Connection, call: ApiRequest) -> Row:
@@ -70,7 +75,7 @@ class Alarms:
         name, project_scope = call.variables["alarm_id"], restricted_project(call)
         row = await rows.by_id(db, alarms.TABLE, name)
         if row is None or project_scope not in {None, row["project_id"]}:
-            call.absence_is_open = True
+            call.not_found_is_public = True
             raise Fault(404, f"Alarm {name[:80]} not found")
         call.allow(of={"project_id": row["project_id"], "user_id": row["user_id"]})
         return row
@@ -82,7 +87,7 @@ class Alarms:
         conditions, project_id = self._conditions(call, parse_filters(call.query))
         if project_id is not None:
             conditions.append(alarms.TABLE.c.project_id == project_id)
-        order = sorts(call.query, ALARM_FIELDS)
+        order = parse_sorts(call.query, ALARM_FIELDS)
         async with self._database.read() as db:
             alarm_rows = await page(
                 db, alarms.TABLE, conditions, order, ALARM_FIELDS, **_paging(call)
@@ -119,8 +124,11 @@ class Alarms:
 
     async def _parse_definition(self, call: ApiRequest) -> Row:
         """Parse the alarm in the body and validate its action URLs, or raise Fault."""
-        check_rights(call)
-        definition, webhooks = alarm(call.body), file_in(self._service.choices).now().webhooks
+        reject_restricted_token(call)
+        definition, webhooks = (
+            parse_alarm(call.body),
+            shared_settings(self._service.policy_dir).current().webhooks,
+        )
         for urls in definition["actions"].values():
             for url in urls:
                 is_admin = restricted_project(call) is None
@@ -185,7 +193,7 @@ class Alarms:
     async def set_state(self, call: ApiRequest) -> str:
         """Set an alarm's state from a JSON string in the body."""
         try:
-            state = decoded(call.raw)
+            state = decode_json(call.raw)
         except ValueError:
             raise bad_request("state invalid") from None
         async with self._database.write() as db:
@@ -197,12 +205,12 @@ class Alarms:
 
     async def history(self, call: ApiRequest) -> list[Row]:
         """List an alarm's history, newest first by default."""
-        order = sorts(call.query, CHANGE_FIELDS)
+        order = parse_sorts(call.query, CHANGE_FIELDS)
         async with self._database.read() as db:
             row = await self._load_addressed(db, call)
             conditions = [
                 alarms.CHANGES.c.alarm_id == row["id"],
-                *_changes(parse_filters(call.query)),
+                *_history_conditions(parse_filters(call.query)),
             ]
             change_rows = await page(
                 db, alarms.CHANGES, conditions, order, CHANGE_FIELDS, **_paging(call)
@@ -220,7 +228,7 @@ def _paging(call: ApiRequest) -> dict[str, Any]:
     return {"limit": limit, "marker": call.query.marker()}
 
 
-def _changes(filters: list[QueryFilter]) -> list[Condition]:
+def _history_conditions(filters: list[QueryFilter]) -> list[Condition]:
     """Return SQL conditions for history filters: ranges for time, equality otherwise."""
     conditions = list[Condition]()
     for name, op, value in filters:
@@ -231,8 +239,8 @@ def _changes(filters: list[QueryFilter]) -> list[Condition]:
                 f'Unknown argument: "{name[:80]}": unrecognized field in query, valid keys: '
                 f"{valid_keys}"
             )
-        if op not in (ORDERS if field == "timestamp" else ("eq",)):
+        if op not in (RANGE_OPERATORS if field == "timestamp" else ("eq",)):
             raise invalid("op", op, f"unimplemented operator for {field}")
         column, read = CHANGE_FIELDS[field]
-        conditions.append(COMPARISONS[ORDERS.get(op, "=")](column, read(field, value)))
+        conditions.append(COMPARISONS[RANGE_OPERATORS.get(op, "=")](column, read(field, value)))
     return conditions

@@ -13,15 +13,22 @@ from core.api.schema import any_object
 from core.sql.rows import Row
 from meterd.alarms import alarms
 from meterd.alarms.api.view import redact_secrets, restricted_project
-from meterd.alarms.attribute import Attribute, integer, parse_attributes, text
+from meterd.alarms.attribute import Attribute, integer, parse_attributes, string
 from meterd.alarms.page import ROWS_MAX, page
-from meterd.alarms.query import ALARM_QUERY_FIELDS, CHANGE_FIELDS, Field, filtered, order, read_json
+from meterd.alarms.query import (
+    ALARM_QUERY_FIELDS,
+    CHANGE_FIELDS,
+    Field,
+    filter_condition,
+    parse_order_by,
+    read_json,
+)
 from meterd.service import Service
 
-TOP = "/v2/query/alarms"
+COLLECTION_PATH = "/v2/query/alarms"
 REQUEST_BODY = {
-    "filter": Attribute(text(65_536), None),
-    "orderby": Attribute(text(4096), None),
+    "filter": Attribute(string(65_536), None),
+    "orderby": Attribute(string(4096), None),
     "limit": Attribute(integer(1, ROWS_MAX), None),
 }
 
@@ -34,9 +41,9 @@ class Queries:
 
     def routes(self) -> list[Route]:
         return [
-            Route("POST", TOP, "telemetry:query_alarm", self.alarms, 200, any_object),
+            Route("POST", COLLECTION_PATH, "telemetry:query_alarm", self.alarms, 200, any_object),
             Route(
-                *("POST", f"{TOP}/history", "telemetry:query_alarm_history"),
+                *("POST", f"{COLLECTION_PATH}/history", "telemetry:query_alarm_history"),
                 *(self.history, 200, any_object),
             ),
         ]
@@ -49,8 +56,8 @@ class Queries:
         conditions = [] if project_id is None else [table.c[project_column] == project_id]
         if params["filter"]:
             tree = read_json("Filter", params["filter"])
-            conditions.append(filtered(tree, fields, project_column, project_id))
-        sort_keys = order(read_json("Order-by", params["orderby"] or "[]"), fields)
+            conditions.append(filter_condition(tree, fields, project_column, project_id))
+        sort_keys = parse_order_by(read_json("Order-by", params["orderby"] or "[]"), fields)
         async with self._database.read() as db:
             return await page(db, table, conditions, sort_keys, fields, limit=params["limit"])
 

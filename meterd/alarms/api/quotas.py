@@ -9,16 +9,16 @@ from core.api.schema import INTEGER_MAX, any_object
 from core.sql import rows
 from core.sql.rows import Row
 from meterd.alarms import alarms
-from meterd.alarms.attribute import Attribute, choice, integer, list_of, parse_attributes, text
+from meterd.alarms.attribute import Attribute, choice, integer, list_of, parse_attributes, string
 from meterd.service import Service
 
-TOP = "/v2/quotas"
+COLLECTION_PATH = "/v2/quotas"
 LIMIT = {
     "resource": Attribute(choice("alarms")),
     "limit": Attribute(integer(-1, INTEGER_MAX)),
 }
 REQUEST_BODY = {
-    "project_id": Attribute(text(64, 1)),
+    "project_id": Attribute(string(64, 1)),
     "quotas": Attribute(list_of(lambda name, value: parse_attributes(LIMIT, value, name), 10), []),
 }
 
@@ -30,10 +30,12 @@ class Quotas:
         self._database = service.database
 
     def routes(self) -> list[Route]:
-        project_path = TOP + "/{project_id}"
+        project_path = COLLECTION_PATH + "/{project_id}"
         return [
-            Route("GET", TOP, "telemetry:get_quotas", self.show),
-            Route("POST", TOP, "telemetry:update_quotas", self.replace, 201, any_object),
+            Route("GET", COLLECTION_PATH, "telemetry:get_quotas", self.show),
+            Route(
+                "POST", COLLECTION_PATH, "telemetry:update_quotas", self.replace, 201, any_object
+            ),
             Route("DELETE", project_path, "telemetry:delete_quotas", self.delete, 204),
         ]
 

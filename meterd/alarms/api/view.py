@@ -16,7 +16,7 @@ from meterd.alarms.alarms import Actor
 
 HIDDEN = "******"
 SECRET = re.compile(r"rsw1\.[\w=-]+")
-ALL = "segregation"
+ALL_PROJECTS_RULE = "segregation"
 
 
 def caller_actor(call: ApiRequest) -> Actor:
@@ -24,7 +24,7 @@ def caller_actor(call: ApiRequest) -> Actor:
     return Actor(call.identity.project_id, call.identity.user_id)
 
 
-def check_rights(call: ApiRequest) -> None:
+def reject_restricted_token(call: ApiRequest) -> None:
     """Raise Fault 403 for a token from a trust or a credential with access rules.
 
     An alarm acts with a member's rights, which a restricted credential must not confer.
@@ -37,7 +37,7 @@ def check_rights(call: ApiRequest) -> None:
 
 def restricted_project(call: ApiRequest) -> str | None:
     """Return the project that the caller is limited to, or None for an administrator."""
-    return None if call.is_allowed(ALL) else call.identity.project_id
+    return None if call.is_allowed(ALL_PROJECTS_RULE) else call.identity.project_id
 
 
 def redact_secrets(call: ApiRequest, project_id: str, value: Any) -> Any:

@@ -392,7 +392,7 @@ def test_each_difference_is_reported_exactly_once(code: str, edits: Edits, text:
 
 def test_every_rule_has_a_case_and_every_repair_is_implemented() -> None:
     assert {code for code, _, _ in CASES} == RULES.keys()
-    assert {code for code, rule in RULES.items() if rule.mend} == REPAIRERS.keys()
+    assert {code for code, rule in RULES.items() if rule.repair} == REPAIRERS.keys()
 
 
 def test_resource_with_a_pending_job_is_not_a_difference() -> None:

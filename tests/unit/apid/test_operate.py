@@ -13,28 +13,28 @@ import yaml
 
 from apid.operate.replication import RebalanceMonitor
 from apid.operate.ring_report import disks_of
-from apid.operate.slow_requests import slowest, traced
+from apid.operate.slow_requests import find_request, slowest
 from apid.operate.ttl_cache import TtlCache
 from cli.cluster.rebalance import describe
 from core.api.route import PUBLIC
 from objectd.wire import DeviceStatus
 from ring.goal import Goal
 from store.record import ObjectName
-from store.repair.plan import Table
+from store.repair.plan import DeviceSummary
 from tests.support.compute_harness import ComputeHarness
 from tests.support.local_cluster import ring_of
-from tests.support.operate_harness import ACCOUNT, OperateSite
+from tests.support.operate_harness import ACCOUNT, OperateHarness
 from tests.support.virtual_time import World, run
 from tests.unit.proxy_repair.test_repair import draft, pieces
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/operate.md"
 ROWS = Path(__file__).parents[2] / "access" / "operate.yaml"
-Work = Callable[[OperateSite], Awaitable[None]]
+Work = Callable[[OperateHarness], Awaitable[None]]
 
 
 def on_cluster(root: Path, work: Work) -> None:
     async def main() -> None:
-        async with OperateSite(root) as site:
+        async with OperateHarness(root) as site:
             await work(site)
 
     asyncio.run(main())
@@ -42,7 +42,7 @@ def on_cluster(root: Path, work: Work) -> None:
 
 def test_only_administrators_are_authorized(tmp_path: Path) -> None:
     """Each route is called as a member and anonymously, with the access matrix's bodies."""
-    site = OperateSite(tmp_path)
+    site = OperateHarness(tmp_path)
     rows = [next(iter(row.items())) for row in yaml.safe_load(ROWS.read_text())]
     reading = [route for route in site.app.table.routes if route.method == "GET"]
     rows += [(f"GET {route.path}", None) for route in reading if route.rule != PUBLIC]
@@ -61,7 +61,7 @@ def test_only_administrators_are_authorized(tmp_path: Path) -> None:
 
 def test_documentation_lists_every_operation(tmp_path: Path) -> None:
     """docs/reference/operate.md must match the routing table."""
-    site = OperateSite(tmp_path)
+    site = OperateHarness(tmp_path)
     page = PAGE.read_text()
     served = {
         (
@@ -78,7 +78,7 @@ def test_documentation_lists_every_operation(tmp_path: Path) -> None:
 def test_stopped_device_is_reported_as_missing(tmp_path: Path) -> None:
     """Its copies are marked missing in the partition map, and all data stays reachable."""
 
-    async def work(site: OperateSite) -> None:
+    async def work(site: OperateHarness) -> None:
         ring = (await site.get("/v1/ring?slices=64"))["ring"]
         assert ([device["state"] for device in ring["devices"]], ring["missing"]) == (
             ["good"] * 4,
@@ -104,7 +104,7 @@ def test_stopped_device_is_reported_as_missing(tmp_path: Path) -> None:
 def test_health_and_node_listing(tmp_path: Path) -> None:
     """The findings are those of `ringstack doctor` and name the services that are down."""
 
-    async def work(site: OperateSite) -> None:
+    async def work(site: OperateHarness) -> None:
         body = await site.get("/v1/health")
         good_by_name = {finding["name"]: finding["good"] for finding in body["health"]["findings"]}
         # This harness has no Networking service.
@@ -134,7 +134,7 @@ def test_devices_on_one_disk_share_its_free_space() -> None:
 def test_ring_change_lifecycle(tmp_path: Path) -> None:
     """A change is staged, planned, applied as reviewed, paused and rolled back."""
 
-    async def work(site: OperateSite) -> None:
+    async def work(site: OperateHarness) -> None:
         (site.root / "d0" / "log").mkdir(exist_ok=True)
         disk = site.root / "disk"
         request = {"device": {"path": str(disk), "weight": 2}}
@@ -174,7 +174,7 @@ def test_ring_change_lifecycle(tmp_path: Path) -> None:
 def test_serving_device_cannot_be_replaced(tmp_path: Path) -> None:
     """Its replacement would wait forever for the directory."""
 
-    async def work(site: OperateSite) -> None:
+    async def work(site: OperateHarness) -> None:
         refused = await site.call("POST", "/v1/ring/devices/d1/replace", {"accept_loss": True})
         assert (refused.status, "serves" in str(refused.body)) == (409, True)
         assert (await site.get("/v1/ring/plan"))["plan"]["staged"] == []
@@ -183,11 +183,11 @@ def test_serving_device_cannot_be_replaced(tmp_path: Path) -> None:
 
 
 def test_ring_change_progress_names_the_unresponsive_device(tmp_path: Path) -> None:
-    async def work(site: OperateSite) -> None:
+    async def work(site: OperateHarness) -> None:
         store = site.service.store
         store.write_goal(Goal(store.draft(), 0, site.epoch.number, 0, 0))
         stand = await RebalanceMonitor(store, site.cluster).progress(
-            {device_id: Table({}, {}) for device_id in (0, 1, 3)}
+            {device_id: DeviceSummary({}, {}) for device_id in (0, 1, 3)}
         )
         assert stand is not None
         assert describe(stand, paused=False).startswith("no response from d2 (")
@@ -198,7 +198,7 @@ def test_ring_change_progress_names_the_unresponsive_device(tmp_path: Path) -> N
 def test_why_object_explains_its_placement(tmp_path: Path) -> None:
     """A missing object returns 404, and an incomplete query 400."""
 
-    async def work(site: OperateSite) -> None:
+    async def work(site: OperateHarness) -> None:
         await site.store.create_container(ACCOUNT, "c", policy=None, change={})
         await site.store.put_object(ObjectName(ACCOUNT, "c", "a/b"), pieces(bytes(9000)), draft)
         explanation = (await site.get("/v1/why/object?container=c&name=a%2Fb"))["object"]
@@ -214,7 +214,7 @@ def test_why_server_explains_its_scheduling(tmp_path: Path) -> None:
     """The operator API queries the compute service with its own service identity."""
     compute = ComputeHarness(tmp_path)
     server = compute.begin()
-    site = OperateSite(tmp_path, compute.app)
+    site = OperateHarness(tmp_path, compute.app)
     explanation = compute.run(site.get(f"/v1/why/server/{server}"))["server"]
     assert explanation["server_id"] == server
     assert compute.run(site.call("GET", "/v1/why/server/none")).status == 404
@@ -242,7 +242,7 @@ def test_request_trace_lists_the_calls_it_waited_for(tmp_path: Path) -> None:
         '{"trace":"tx-a","calls":[["2',
     ]
     (tmp_path / "proxy-0.log").write_text("\n".join(lines))
-    trace = traced(tmp_path, "tx-a")
+    trace = find_request(tmp_path, "tx-a")
     assert trace is not None
     assert (trace["daemon"], trace["took_us"]) == ("proxy-0", 900)
     assert trace["said"] == ["denied: no grant"]
@@ -250,7 +250,7 @@ def test_request_trace_lists_the_calls_it_waited_for(tmp_path: Path) -> None:
         ("write a name", "objectd-1", 1, 50, 700),
         ("GET /v1/a", "swift", None, 60, None),
     ]
-    assert traced(tmp_path, "tx-b") is None
+    assert find_request(tmp_path, "tx-b") is None
 
 
 def test_concurrent_callers_share_one_cache_refresh() -> None:

@@ -39,14 +39,14 @@ class Line:
 
     async def serve(self) -> None:
         self.followers = RevocationFeed(
-            self.site.authority, KEY, Lookups(self.site.authority).table()
+            self.site.authority, KEY, Lookups(self.site.authority).handlers()
         )
         await self.followers.listen(self.address)
 
     def die(self) -> None:
         assert self.followers is not None
         self.followers.close()
-        self.site.authority.database.committed.remove(self.followers._committed)
+        self.site.authority.database.commit_hooks.remove(self.followers._on_commit)
 
     async def revoke(self, kind: str, key: str) -> None:
         async with self.site.database.write() as db:

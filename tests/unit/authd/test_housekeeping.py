@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from authd import purge
 from authd.token import revocations
-from core.auth.identity_wire import REVOCATION_KEPT_US
+from core.auth.identity_wire import REVOCATION_RETENTION_US
 from tests.support.identity_harness import DEMO_PASSWORD, IdentityHarness
 
 
@@ -12,7 +12,7 @@ def test_revocations_are_purged_after_their_tokens_expire(fresh: IdentityHarness
     """An event is purged after a day, while a newer event stays in effect."""
     headers = {"X-Subject-Token": fresh.token("demo")}
     assert fresh.admin("DELETE", "/v3/auth/tokens", headers=headers).status == 204
-    fresh.env.advance(REVOCATION_KEPT_US / 1e6 + 1)
+    fresh.env.advance(REVOCATION_RETENTION_US / 1e6 + 1)
     fresh._tokens.clear()
     young = fresh.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
     assert (
@@ -24,7 +24,7 @@ def test_revocations_are_purged_after_their_tokens_expire(fresh: IdentityHarness
 
     async def left() -> int:
         async with fresh.database.read() as db:
-            return len(await revocations.after(db, 0))
+            return len(await revocations.list_after(db, 0))
 
     assert fresh.run(left()) == 1
     assert fresh.run(purge.purge_revocations(fresh.authority)) == 0

@@ -266,7 +266,7 @@ def test_only_services_can_check_password_status(make: Make) -> None:
     path = f"/v3/users/{user['id']}/password/check"
 
     def check(password: str) -> str:
-        machine = service.sealed(on_behalf(ADMIN_PROJECT, MACHINE_ID, is_admin=True))
+        machine = service.issue(on_behalf(ADMIN_PROJECT, MACHINE_ID, is_admin=True))
         reply = site.call("POST", path, {"user": {"password": password}}, token=machine)
         return str(reply.body["password"])
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from bench.identity import Account, Figure, Report, login_body, offline, show
+from bench.identity import Account, Figure, Report, login_body, measure_offline, show
 from core.real import RealEnv
 
 ACCOUNT = Account("ringstack", "http://127.0.0.1:1/identity", "me", "pw", "mine", [])
@@ -18,7 +18,7 @@ def test_login_body_is_project_scoped() -> None:
 
 def test_offline_verification_counts_each_token() -> None:
     """Both new and cached tokens are verified without errors."""
-    new, cached = offline(RealEnv(), 200)
+    new, cached = measure_offline(RealEnv(), 200)
     assert new.rate > 0
     assert cached.rate > 0
     assert new.errors == cached.errors == 0

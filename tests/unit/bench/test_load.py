@@ -4,7 +4,7 @@ import asyncio
 from itertools import count
 
 from bench import load
-from bench.load import FAILURES_IN_A_ROW_MAX
+from bench.load import CONSECUTIVE_FAILURES_MAX
 from cli.object_client.connection import Failed, Response
 
 GOOD = Response(200, b"", b"")
@@ -50,7 +50,7 @@ def test_a_dead_server_ends_the_run():
         raise Failed("NoConnection")
 
     tally = run(action, count(), connections=2)
-    assert tally.errors == {"NoConnection": 2 * FAILURES_IN_A_ROW_MAX}
+    assert tally.errors == {"NoConnection": 2 * CONSECUTIVE_FAILURES_MAX}
     assert tally.rate == 0
 
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from bench.ceilings import file_system_of
-from bench.processes import cpu_seconds, memory_bytes, parse_stat, tree
+from bench.processes import cpu_seconds, memory_bytes, parse_stat, tree_ticks
 
 BUSY = "import time, sys; end = time.process_time() + 0.05\nwhile time.process_time() < end: pass\n"
 
@@ -36,12 +36,12 @@ def test_process_tree_includes_descendants():
     assert child.stdin is not None
     assert child.stdout is not None
     assert child.stdout.readline() == b"done\n"
-    assert list(tree([child.pid])) == [child.pid]
+    assert list(tree_ticks([child.pid])) == [child.pid]
     assert cpu_seconds([child.pid]) >= 0.04
     assert memory_bytes([child.pid]) > 1 << 20
-    assert {os.getpid(), child.pid} <= set(tree([os.getpid()]))
+    assert {os.getpid(), child.pid} <= set(tree_ticks([os.getpid()]))
     child.communicate()
-    assert tree([child.pid]) == {}
+    assert tree_ticks([child.pid]) == {}
     assert memory_bytes([child.pid]) == 0
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from bench.figure import Case, Ceilings, Figure, size_text
 from bench.report import Report, number_text, show
-from bench.verdict import LISTING, RATE_FLOORS, SMALL_PUT, STREAM_IN, by_case, shares, verdicts
+from bench.verdict import LISTING, MIN_RATE_RATIOS, SMALL_PUT, STREAM_IN, by_case, shares, verdicts
 
 CEILINGS = Ceilings(30_000, 900, 8000, 600, 1800, 50_000, 30_000)
 OURS, PEER = "ringstack s3", "OpenStack Swift"
@@ -38,7 +38,7 @@ def test_every_rate_floor_has_a_benchmark_case():
     """A floor without a case would silently never be checked."""
     from bench.object import CONNECTIONS, LIST_CONNECTIONS, SIZES
 
-    for case, _ in RATE_FLOORS:
+    for case, _ in MIN_RATE_RATIOS:
         if case.streamed:
             assert case.connections == 1
         elif case.operation == "LIST":

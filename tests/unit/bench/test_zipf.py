@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bench.key import KEY_COUNT, LARGE, MIDDLE, SMALL, key_body, key_name, key_size
+from bench.key import KEY_COUNT, LARGE, MEDIUM, SMALL, key_body, key_name, key_size
 from bench.zipf import Zipf
 
 
@@ -35,7 +35,7 @@ def test_key_number_determines_size_and_body():
     """Bodies are deterministic, names are unique and sizes follow the target mix."""
     sizes = [key_size(number) for number in range(KEY_COUNT)]
     assert sizes.count(SMALL) == pytest.approx(0.70 * KEY_COUNT, rel=0.1)
-    assert sizes.count(MIDDLE) == pytest.approx(0.25 * KEY_COUNT, rel=0.2)
+    assert sizes.count(MEDIUM) == pytest.approx(0.25 * KEY_COUNT, rel=0.2)
     assert sizes.count(LARGE) == pytest.approx(0.05 * KEY_COUNT, rel=0.5)
     assert len({key_name(number) for number in range(KEY_COUNT)}) == KEY_COUNT
     assert len(key_body(3)) == key_size(3)

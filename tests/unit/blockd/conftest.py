@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.block_harness import BlockStorageHarness
-from tests.support.databases import USUAL
+from tests.support.databases import DEFAULT_BACKENDS
 
 
-@pytest.fixture(params=USUAL)
+@pytest.fixture(params=DEFAULT_BACKENDS)
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BlockStorageHarness]:
     """Yield a service with empty tables, on SQLite and on PostgreSQL."""
     url = ""

@@ -34,7 +34,7 @@ def test_attachment_lifecycle(site: BlockStorageHarness) -> None:
     reply = site.call("PUT", path, {"attachment": {"connector": CONNECTOR}})
     info = reply.body["attachment"]["connection_info"]
     assert info["driver_volume_type"] == "nbd"
-    assert info["export"] in site.exports.open_ones
+    assert info["export"] in site.exports.open_exports
     assert info["volume_id"] == volume
     assert site.call("POST", f"{path}/action", {"os-complete": None}).status == 204
     assert status(site, volume) == "in-use"
@@ -44,7 +44,7 @@ def test_attachment_lifecycle(site: BlockStorageHarness) -> None:
     assert site.call("DELETE", f"/volumes/{volume}").status == 400
     assert site.admin("DELETE", path).status == 200
     assert status(site, volume) == "available"
-    assert site.exports.open_ones == {}
+    assert site.exports.open_exports == {}
 
 
 def test_second_attachment_requires_multiattach_type(site: BlockStorageHarness) -> None:
@@ -61,7 +61,7 @@ def test_second_attachment_requires_multiattach_type(site: BlockStorageHarness) 
         attachment = attach(site, shared, connector={"host": host})
         site.call("POST", f"/attachments/{attachment['id']}/action", {"os-complete": None})
         ids.append(attachment["id"])
-    assert len(site.exports.open_ones) == 2
+    assert len(site.exports.open_exports) == 2
     site.admin("DELETE", f"/attachments/{ids[0]}")
     assert status(site, shared) == "in-use"
     site.admin("DELETE", f"/attachments/{ids[1]}")
@@ -91,11 +91,11 @@ def test_incomplete_reservation_expires_after_a_day(site: BlockStorageHarness) -
     """The export that was opened for the reservation is closed too."""
     volume = site.make("volume", size=1)["id"]
     attachment = attach(site, volume, connector=CONNECTOR)
-    assert attachment["id"] in site.exports.open_ones
+    assert attachment["id"] in site.exports.open_exports
     site.env.advance(86_401)
     site.run_until_idle()
     assert status(site, volume) == "available"
-    assert site.exports.open_ones == {}
+    assert site.exports.open_exports == {}
     assert site.call("GET", f"/attachments/{attachment['id']}").status == 404
 
 
@@ -160,7 +160,7 @@ def test_legacy_attach_and_detach_actions(site: BlockStorageHarness) -> None:
     assert act("os-terminate_connection", {"connector": CONNECTOR}) == 202
     assert act("os-detach", {}) == 202
     assert status(site, volume) == "available"
-    assert site.exports.open_ones == {}
+    assert site.exports.open_exports == {}
 
 
 def test_read_only_volumes_are_attached_read_only(site: BlockStorageHarness) -> None:
@@ -172,7 +172,7 @@ def test_read_only_volumes_are_attached_read_only(site: BlockStorageHarness) -> 
     assert site.call("POST", "/attachments", {"attachment": attributes}).status == 400
     attachment = attach(site, volume, mode="ro", connector=CONNECTOR)
     assert attachment["connection_info"]["read_only"] is True
-    assert site.exports.open_ones[attachment["id"]][1] is True
+    assert site.exports.open_exports[attachment["id"]][1] is True
 
 
 @pytest.mark.parametrize(
@@ -205,7 +205,7 @@ def test_qos_limits_are_applied_to_the_export(site: BlockStorageHarness) -> None
     assert site.admin("GET", path).status == 202
     volume = site.make("volume", size=2, volume_type="slow")["id"]
     attachment = attach(site, volume, connector=CONNECTOR)
-    limits = site.exports.open_ones[attachment["id"]][2]
+    limits = site.exports.open_exports[attachment["id"]][2]
     assert (limits.total_iops, limits.read_iops) == (50, 6)
 
 

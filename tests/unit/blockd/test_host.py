@@ -16,7 +16,7 @@ from blockd.agent.rpc import DaemonExports, RpcServer
 from blockd.agent.spool import Spool
 from blockd.agent.wire import OpenCall, RelayCall
 from blockd.contract import Limits
-from blockd.nbd.server import NbdServer, tls_of
+from blockd.nbd.server import NbdServer, tls_settings
 from blockd.nbd.wire import Command, Error
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
 from core.real import RealEnv
@@ -131,7 +131,7 @@ def test_relay_exposes_remote_export_on_local_socket(tmp_path: Path) -> None:
 
     async def work(node: Node) -> None:
         far = Node(tmp_path / "far", node.volumes)
-        port = await far.server.listen("127.0.0.1", 0, tls_of(None))
+        port = await far.server.listen("127.0.0.1", 0, tls_settings(None))
         for name, volume in (("a", "v"), ("b", "w")):
             await far.host.open(OpenCall(name, volume))
         call = RelayCall("a", "127.0.0.1", port)
@@ -168,7 +168,7 @@ def test_remote_client_writes_are_durable_when_acknowledged(tmp_path: Path) -> N
 
     async def work(node: Node) -> None:
         far = Node(tmp_path / "far", node.volumes)
-        port = await far.server.listen("127.0.0.1", 0, tls_of(None))
+        port = await far.server.listen("127.0.0.1", 0, tls_settings(None))
         await far.host.open(OpenCall("a", "v"))
         await node.host.relay(RelayCall("a", "127.0.0.1", port))
         for client, is_durable in ((await node.client("a"), True), (await far.client("a"), False)):
@@ -352,7 +352,7 @@ def test_control_socket_carries_calls_and_errors(tmp_path: Path) -> None:
         link = Link(env, address, KEY)
         assert await link.wait_up(5)
         for operation, head in ((wire.OPEN, b"\xc1"), (wire.OPEN, b"\x80"), (200, b"")):
-            reply: Frame = await link.ask(operation, 0, head)
+            reply: Frame = await link.request(operation, 0, head)
             assert reply.status == wire.BAD
         link.close()
         await exports.close("a")

@@ -206,7 +206,7 @@ def test_volume_cannot_be_attached_during_reimage(site: BlockStorageHarness, ima
     attachment_id = site.call("POST", "/attachments", {"attachment": attributes}).body[
         "attachment"
     ]["id"]
-    assert site.read(site.exports.open_ones[attachment_id][0], 0, 8) == BYTES
+    assert site.read(site.exports.open_exports[attachment_id][0], 0, 8) == BYTES
     assert reimage(site, row["id"], image).status == 400
 
 

@@ -22,7 +22,7 @@ from volume.context import create_context
 from volume.contract import BLOCK_STORAGE
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
-from volume.tuning import STANDARD
+from volume.tuning import DEFAULT_TUNING
 
 SERVER = "aaaaaaaa-0000-4000-8000-000000000001"
 GIB = 1 << 30
@@ -61,7 +61,7 @@ def test_clone_has_source_contents_at_request_time(site: BlockStorageHarness, wh
         assert act(site, source, "revert", snapshot_id=pin) == 202
     else:
         assert act(site, source, "os-reimage", image_id=image) == 202
-    site.turn_round()
+    site.reverse_job_order()
     for _ in range(3):
         site.run_until_idle()
         site.env.advance(5)
@@ -110,7 +110,7 @@ def test_volume_is_created_from_snapshot_deleted_after_request(site: BlockStorag
     site.settles = False
     copy = begin(site, "volume", snapshot_id=pin)
     assert site.call("DELETE", f"/snapshots/{pin}").status == 202
-    site.turn_round()
+    site.reverse_job_order()
     site.run_until_idle()
     site.env.advance(5)
     site.run_until_idle()
@@ -125,7 +125,7 @@ def test_snapshot_keeps_its_size_when_source_is_extended(site: BlockStorageHarne
     site.settles = False
     pin = begin(site, "snapshot", volume_id=source)
     assert act(site, source, "os-extend", new_size=2) == 202
-    site.turn_round()
+    site.reverse_job_order()
     site.run_until_idle()
     site.env.advance(5)
     site.run_until_idle()
@@ -330,7 +330,7 @@ class Interrupted(CrashObjects):
 def test_interrupted_deletion_is_retried_until_data_is_gone(site: BlockStorageHarness) -> None:
     """The volume is already marked as deleted when removing its objects fails."""
     objects = Interrupted()
-    storage = create_context(site.env, objects, MemoryKeys(site.env), STANDARD)
+    storage = create_context(site.env, objects, MemoryKeys(site.env), DEFAULT_TUNING)
     library = StoreVolumes(storage, BLOCK_STORAGE)
     worker = create_worker(dataclasses.replace(site.service, volumes=library))
     site.settles = False

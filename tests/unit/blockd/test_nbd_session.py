@@ -14,7 +14,7 @@ import pytest
 from blockd.contract import Limits
 from blockd.nbd import transmission, wire
 from blockd.nbd.export import Export
-from blockd.nbd.negotiation import ALLOCATION, DIFFERENCE
+from blockd.nbd.negotiation import ALLOCATION, CHANGED_SINCE
 from blockd.nbd.server import NbdServer
 from blockd.nbd.wire import Chunk, Command, Error, Flag, Option, Reply
 from tests.unit.blockd.alone_disk import AloneDisk
@@ -209,12 +209,12 @@ def test_block_status_reports_holes_and_changes(tmp_path: Path, extended: bool) 
         client = await NbdClient.connect(site.path)
         option = Option.EXTENDED_HEADERS if extended else Option.STRUCTURED_REPLY
         await client.option(option)
-        names = (ALLOCATION, DIFFERENCE + "s", "unknown:x")
+        names = (ALLOCATION, CHANGED_SINCE + "s", "unknown:x")
         answers = await client.option(Option.SET_META_CONTEXT, queries("v", *names))
         context_ids = {
             option_reply.data[4:].decode(): option_reply.data[:4] for option_reply in answers[:-1]
         }
-        assert list(context_ids) == [ALLOCATION, DIFFERENCE + "s"]
+        assert list(context_ids) == [ALLOCATION, CHANGED_SINCE + "s"]
         await client.option(Option.GO, text("v") + b"\0\0")
         client.structured, client.extended = True, extended
         runs: dict[str, list[tuple[int, int]]] = {}
@@ -229,7 +229,7 @@ def test_block_status_reports_holes_and_changes(tmp_path: Path, extended: bool) 
         hole = wire.STATE_HOLE | wire.STATE_ZERO
         rest = (1 << 20) - 12288
         assert runs[ALLOCATION] == [(4096, 0), (4096, hole), (4096, 0), (rest, hole)]
-        assert runs[DIFFERENCE + "s"] == [(8192, 0), (4096, wire.STATE_DIRTY), (rest, 0)]
+        assert runs[CHANGED_SINCE + "s"] == [(8192, 0), (4096, wire.STATE_DIRTY), (rest, 0)]
         client.close()
 
     on_site(tmp_path, work)
@@ -241,9 +241,9 @@ def test_contexts_are_listed_by_name_and_by_namespace(tmp_path: Path) -> None:
     async def work(site: Site) -> None:
         client = await NbdClient.connect(site.path)
         for context_queries, expected in (
-            ((), [ALLOCATION, DIFFERENCE + "s"]),
+            ((), [ALLOCATION, CHANGED_SINCE + "s"]),
             (("base:",), [ALLOCATION]),
-            ((DIFFERENCE + "s",), [DIFFERENCE + "s"]),
+            ((CHANGED_SINCE + "s",), [CHANGED_SINCE + "s"]),
             (("other:",), []),
         ):
             answers = await client.option(Option.LIST_META_CONTEXT, queries("v", *context_queries))
@@ -326,7 +326,7 @@ def test_requests_in_flight_are_bounded(tmp_path: Path) -> None:
         for _ in range(200):
             await asyncio.sleep(0)
         (session,) = site.server._sessions["v"]
-        assert len(session._running) <= transmission.REQUESTS_MAX
+        assert len(session._in_flight) <= transmission.REQUESTS_MAX
         site.export.release()
         replied = {(await client.receive())[0] for _ in range(count)}
         assert replied == cookies
@@ -381,7 +381,7 @@ def test_held_or_throttled_export_is_removed_immediately(tmp_path: Path, held: b
         if held:
             site.export.hold()
         else:
-            site.export.limit(Limits(write_iops=1))
+            site.export.set_limits(Limits(write_iops=1))
         client = await site.client()
         for number in range(100):
             client.send(Command.WRITE, number * 4096, 4096, b"x" * 4096)
@@ -398,7 +398,7 @@ def test_qos_limits_throttle_requests(tmp_path: Path) -> None:
     """All connections of an attachment share its limits."""
 
     async def work(site: Site) -> None:
-        site.export.limit(Limits(write_iops=50))
+        site.export.set_limits(Limits(write_iops=50))
         loop = asyncio.get_running_loop()
         clients = [await site.client(), await site.client()]
         began = loop.time()

@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 from blockd.nbd.export import Export
-from blockd.nbd.server import NbdServer, tls_of
+from blockd.nbd.server import NbdServer, tls_settings
 from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, Trust
 from tests.support import nbd_tools
 from tests.support.nbd_tools import nbdsh, run
@@ -40,7 +40,7 @@ def serve(root: Path, work: Work, trust: Trust | None = None) -> None:
             await volumes.create(name, SIZE)
             disk = await volumes.attach(name, "test")
             await server.add(Export(name, name, disk, secret=SECRET if name == "disk" else b""))
-        port = await server.listen("127.0.0.1", 0, tls_of(trust))
+        port = await server.listen("127.0.0.1", 0, tls_settings(trust))
         try:
             await work(f"nbd+unix:///disk?socket={server.socket('disk')}", port)
         finally:

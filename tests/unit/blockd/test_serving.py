@@ -31,12 +31,12 @@ def test_volume_is_served_by_the_attaching_node(site: BlockStorageHarness) -> No
     here, remote_volume = (site.make("volume", size=1)["id"] for _ in range(2))
     attachment = used_on(site, remote_volume, "beta")
     assert attachment["connection_info"]["node"] == "beta"
-    assert set(beta.open_ones) == {attachment["id"]}
+    assert set(beta.open_exports) == {attachment["id"]}
     assert used_on(site, here, "a laptop")["connection_info"]["node"] == "node1"
     site.call("POST", "/snapshots", {"snapshot": {"volume_id": remote_volume, "force": True}})
     assert (beta.flushed, site.exports.flushed) == ([remote_volume], [])
     site.admin("DELETE", f"/attachments/{attachment['id']}")
-    assert (beta.open_ones, status(site, remote_volume)) == ({}, "available")
+    assert (beta.open_exports, status(site, remote_volume)) == ({}, "available")
 
 
 def test_all_attachments_of_a_volume_share_a_node(site: BlockStorageHarness) -> None:
@@ -51,7 +51,7 @@ def test_all_attachments_of_a_volume_share_a_node(site: BlockStorageHarness) -> 
     volume = site.make("volume", size=1, volume_type="shared")["id"]
     for host in ("beta", "a laptop"):
         assert used_on(site, volume, host)["connection_info"]["node"] == "beta"
-    assert len(beta.open_ones) == 2
+    assert len(beta.open_exports) == 2
     attachment = used_on(site, volume, "node1")
     connection_info = attachment["connection_info"]
     assert (connection_info["node"], connection_info["via"], connection_info["unix_socket"]) == (
@@ -61,7 +61,7 @@ def test_all_attachments_of_a_volume_share_a_node(site: BlockStorageHarness) -> 
     )
     assert site.exports.relays == {attachment["id"]}
     site.admin("DELETE", f"/attachments/{attachment['id']}")
-    assert (site.exports.relays, len(beta.open_ones)) == (set(), 2)
+    assert (site.exports.relays, len(beta.open_exports)) == (set(), 2)
 
 
 @pytest.mark.parametrize("gone", ["dead", "removed"])
@@ -112,7 +112,7 @@ def test_group_snapshot_across_nodes_is_consistent(site: BlockStorageHarness) ->
     group, (first, second) = group_of(site, 2)
     used_on(site, first, "node1")
     used_on(site, second, "beta")
-    beta.hold_over = True
+    beta.hold_expired = True
     reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
     site.env.advance(5)
     site.run_until_idle()
@@ -134,6 +134,6 @@ def test_leftover_export_without_attachment_is_closed(site: BlockStorageHarness)
     beta.clients["of a guest"] = 1
     left = site.run(close_stale(site.service, {}))
     assert left == {"node1": set(), "beta": {"late"}}
-    assert len(beta.open_ones) == 3
+    assert len(beta.open_exports) == 3
     site.run(close_stale(site.service, left))
-    assert set(beta.open_ones) == {attachment_id, "of a guest"}
+    assert set(beta.open_exports) == {attachment_id, "of a guest"}

@@ -236,7 +236,7 @@ def test_full_spool_delays_acknowledgement_until_durable(tmp_path: Path) -> None
         disk.try_write(0, b"old", answers.append)
         disk.try_write(0, b"new", answers.append)
         durable, spool.room = attached.told, 1
-        assert not spool.store()
+        assert not spool.write_queued()
         assert recorded(tmp_path) == [b"old"]
         durable(True)
         assert (answers, recorded(tmp_path)) == ([True], [])
@@ -316,14 +316,14 @@ def test_interrupted_replay_does_not_overwrite_flushed_data(tmp_path: Path) -> N
 def test_concurrent_flushes_do_not_drop_later_writes(tmp_path: Path) -> None:
     """The second flush covers only its own mark, although the file has grown again."""
     spool = Spool(tmp_path)
-    spool.take(Record(spools.WRITE, 0, 4, b"once"))
-    assert spool.store()
+    spool.add_change(Record(spools.WRITE, 0, 4, b"once"))
+    assert spool.write_queued()
     first, second = spool.mark(), spool.mark()
-    spool.durable(first)
-    spool.take(Record(spools.WRITE, 0, 5, b"twice"[:5]))
-    spool.take(Record(spools.WRITE, 9, 4, b"more"))
-    assert spool.store()
-    spool.durable(second)
+    spool.mark_durable(first)
+    spool.add_change(Record(spools.WRITE, 0, 5, b"twice"[:5]))
+    spool.add_change(Record(spools.WRITE, 9, 4, b"more"))
+    assert spool.write_queued()
+    spool.mark_durable(second)
     assert [bytes(record.data) for record in Spool(tmp_path).records()] == [b"twice", b"more"]
     spool.close(remove=True)
 
@@ -332,8 +332,8 @@ def test_nothing_is_read_after_a_torn_record(tmp_path: Path) -> None:
     """Later files are ignored too, so that the recovered writes form a prefix."""
     spool = Spool(tmp_path)
     for number in range(40):
-        spool.take(Record(spools.WRITE, number << 20, 1 << 20, bytes([number]) * (1 << 20)))
-        assert spool.store()
+        spool.add_change(Record(spools.WRITE, number << 20, 1 << 20, bytes([number]) * (1 << 20)))
+        assert spool.write_queued()
     assert [record.offset >> 20 for record in Spool(tmp_path).records()] == list(range(40))
     with (tmp_path / "2").open("r+b") as file:
         file.seek(3 * (spools.RECORD.size + (1 << 20)) + 5)

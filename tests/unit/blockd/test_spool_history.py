@@ -26,14 +26,14 @@ import pytest
 from blockd.agent.spool import Record, Spool, SpooledDisk, resume
 from core.env import Buffer
 from core.errors import Full, RingstackError, Unavailable
-from sim.block.crash import SMALL, in_virtual_time
-from sim.block.crash_store import CrashObjects, Point, World
+from sim.block.crash import SMALL_TUNING, in_virtual_time
+from sim.block.crash_store import CrashObjects, CrashPoint, StoreState
 from sim.env import SimEnv
 from volume.context import create_context
 from volume.contract import Attachment, WriteAcceptance
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
-from volume.objects import Piece
+from volume.objects import VolumeObject
 
 SECTOR = 512
 SECTORS = 8 * 12 + 3  # The last block is partial.
@@ -116,21 +116,23 @@ class Store(CrashObjects):
             raise self.error
         await super().add(volume, name, body, mark, stored)
 
-    def local_reader(self, piece: Piece) -> None:
+    def local_reader(self, piece: VolumeObject) -> None:
         """Report that no piece is stored locally."""
         del piece
 
-    async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
-        await asyncio.sleep(self._chance.random() * self.slow_s)
+    async def read(self, piece: VolumeObject, start: int, length: int) -> bytes | memoryview:
+        await asyncio.sleep(self._rng.random() * self.slow_s)
         return await super().read(piece, start, length)
 
-    async def read_byte_ranges(self, ranges: list[tuple[Piece, int, int]]) -> list[Buffer | None]:  # type: ignore[override]
+    async def read_byte_ranges(
+        self, ranges: list[tuple[VolumeObject, int, int]]
+    ) -> list[Buffer | None]:  # type: ignore[override]
         return [None for _ in ranges]
 
-    def killed(self) -> World:
+    def killed(self) -> StoreState:
         """Return the store's contents after a kill, with some in-flight writes applied."""
-        now = Point(dict(self.world), tuple(self._in_flight.values()), None)
-        return self._chance.choice(now.crashes(self._chance))
+        now = CrashPoint(dict(self.world), tuple(self._in_flight.values()), None)
+        return self._rng.choice(now.crash_states(self._rng))
 
 
 class TightSpool(Spool):
@@ -143,13 +145,13 @@ class TightSpool(Spool):
         super().__init__(directory)
         self.moments: list[list[int]] = []
 
-    def take(self, record: Record) -> None:
+    def add_change(self, record: Record) -> None:
         after = list(self.moments[-1])
         first, end = record.offset // SECTOR, (record.offset + record.length) // SECTOR
         data = bytes(record.data) or bytes(record.length)
         after[first:end] = numbers_in(data)
         self.moments.append(after[:SECTORS])
-        super().take(record)
+        super().add_change(record)
 
     def _append(self, record: Record) -> None:
         if self.tight:
@@ -264,10 +266,10 @@ def numbers_in(data: bytes | memoryview) -> list[int]:
     return numbers
 
 
-async def begun(env: SimEnv, chance: random.Random, world: World, spool: Path) -> World:
+async def begun(env: SimEnv, chance: random.Random, world: StoreState, spool: Path) -> StoreState:
     """Return the store's contents after killing a process during spool replay."""
     store = Store(world, chance, lambda: None)
-    engine = await StoreVolumes(create_context(env, store, MemoryKeys(env), SMALL)).attach(
+    engine = await StoreVolumes(create_context(env, store, MemoryKeys(env), SMALL_TUNING)).attach(
         "v", "me"
     )
     replay = asyncio.create_task(resume(engine, Spool(spool)))
@@ -285,13 +287,13 @@ async def history(env: SimEnv, chance: random.Random, root: Path) -> None:
 
     Some are killed during replay, and sometimes the spool is lost too.
     """
-    model, world, spool = Model(), World(), TightSpool(root)
+    model, world, spool = Model(), StoreState(), TightSpool(root)
     for life in range(5):
         begins = life and chance.randrange(3)
         for _ in range(begins):
             world = await begun(env, chance, world, root / str(life))
         store = Store(world, chance, lambda: None)
-        volumes = StoreVolumes(create_context(env, store, MemoryKeys(env), SMALL))
+        volumes = StoreVolumes(create_context(env, store, MemoryKeys(env), SMALL_TUNING))
         await volumes.create("v", SECTORS * SECTOR)
         engine: Attachment = await volumes.attach("v", "me")
         lost = life > 0 and chance.random() < (0.5 if begins else 0.2)

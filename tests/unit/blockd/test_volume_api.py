@@ -20,7 +20,7 @@ from core.auth.service_token import on_behalf
 from core.errors import NotFound, Refused, Unavailable
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.fair_lock import ASKER
+from core.sql.fair_lock import REQUESTER
 from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 SERVERS = ("aaaaaaaa-0000-4000-8000-000000000001", "aaaaaaaa-0000-4000-8000-000000000002")
@@ -115,7 +115,7 @@ def test_volume_is_created_and_reserved_in_callers_transaction(api: Api) -> None
     api("attachment_delete", name)
     api.site.run(api.remote.close_export(name))
     assert api("volume", volume, who="demo").status == "available"
-    assert api.site.exports.open_ones == {}
+    assert api.site.exports.open_exports == {}
     with pytest.raises(NotFound):
         api("attachment_complete", name)
 
@@ -222,7 +222,7 @@ def test_quotas_apply_to_projects_but_not_to_the_service(api: Api) -> None:
 
 def test_service_jobs_are_queued_under_the_requesting_project(api: Api) -> None:
     """One project's many service-owned server disks must not delay other projects."""
-    ASKER.set("crowd")
+    REQUESTER.set("crowd")
     api("create", SMALL, who="service")
     jobs = api.all(lambda _, db: rows.fetch_all(db, sa.select(job_queue.TABLE.c.project_id)))
     assert jobs == [{"project_id": "crowd"}]

@@ -34,7 +34,7 @@ def test_restarted_worker_finishes_a_claimed_job(site: BlockStorageHarness) -> N
     fresh = create_worker(site.service)
 
     async def start() -> None:
-        task = asyncio.create_task(fresh.run_for_ever())
+        task = asyncio.create_task(fresh.run_forever())
         async with asyncio.timeout(20):
             while True:
                 async with site.database.read() as db:
@@ -134,7 +134,7 @@ def test_abandoned_initialized_connection_expires_after_a_day(
     site.env.advance(86_401)
     site.run_until_idle()
     assert site.status("volume", volume) == "available"
-    assert site.exports.open_ones == {}
+    assert site.exports.open_exports == {}
 
 
 def test_unschedulable_volume_gets_a_user_message(site: BlockStorageHarness) -> None:

@@ -21,7 +21,7 @@ from tests.support.running_cloud import RunningCloud
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return an empty home directory on a machine without a cloud."""
     monkeypatch.setenv("HOME", str(tmp_path / "me"))
-    monkeypatch.setattr(locate_data_dir, "MACHINE_NOTE", tmp_path / "machine")
+    monkeypatch.setattr(locate_data_dir, "SYSTEM_DATA_DIR_FILE", tmp_path / "machine")
     for name in ("XDG_CONFIG_HOME", "RINGSTACK_DATA", "SUDO_USER"):
         monkeypatch.delenv(name, raising=False)
     return tmp_path / "me"
@@ -39,7 +39,7 @@ def test_the_home_cloud_takes_precedence_over_the_installed_cloud(
     home_data = home / ".local/share/ringstack"
     assert locate_data_dir.default_data() == home_data
     installed = cloud(tmp_path / os.fsdecode(b"gro\xdf"))
-    locate_data_dir.MACHINE_NOTE.write_bytes(os.fsencode(f"{installed}\n"))
+    locate_data_dir.SYSTEM_DATA_DIR_FILE.write_bytes(os.fsencode(f"{installed}\n"))
     assert locate_data_dir.default_data() == installed
     cloud(home_data)
     assert locate_data_dir.default_data() == home_data
@@ -69,7 +69,7 @@ def test_default_cloud_depends_on_environment_and_sudo_user(
 @pytest.mark.slow
 def test_starting_another_cloud_does_not_change_the_default(home: Path, tmp_path: Path) -> None:
     installed = cloud(tmp_path / "installed")
-    locate_data_dir.MACHINE_NOTE.write_text(f"{installed}\n")
+    locate_data_dir.SYSTEM_DATA_DIR_FILE.write_text(f"{installed}\n")
     scratch = RunningCloud(tmp_path / "scratch")
     try:
         output = scratch.up("--devices", "1")

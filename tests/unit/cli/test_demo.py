@@ -8,7 +8,7 @@ import pytest
 
 from cli.cloud.init_data_dir import install
 from cli.cloud.up import free_port
-from cli.demo.objects import show_guests
+from cli.demo.objects import run_guest_demo
 from core.errors import Unavailable
 from core.installation import Installation
 
@@ -26,9 +26,9 @@ def test_guest_demo_failure_keeps_cloud_running_with_stay(
         api_port=free_port("127.0.0.1"),  # Nothing listens on this port.
         proxy_count=1,
     )
-    show_guests(installation, stay=True)
+    run_guest_demo(installation, stay=True)
     output = capsys.readouterr().out
     assert "logs compute" in output
     assert "The other services are running." in output
     with pytest.raises(Unavailable):
-        show_guests(installation, stay=False)
+        run_guest_demo(installation, stay=False)

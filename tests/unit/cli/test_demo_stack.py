@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from cli.demo.stack import FACTS, format_graph, template
-from stackd.resources.registry import properties_of
+from cli.demo.stack import PSEUDO_PARAMETERS, format_graph, template
+from stackd.resources.registry import resolve_resource
 from stackd.template.definition import ResolvedTemplate, StackDefinition
 
 
 def test_demo_template_is_valid() -> None:
-    design = ResolvedTemplate(StackDefinition(template()), FACTS)
+    design = ResolvedTemplate(StackDefinition(template()), PSEUDO_PARAMETERS)
     for name in design.resources:
-        properties_of(design, name)
+        resolve_resource(design, name)
     lines = format_graph(design.dependencies)
     assert lines[0].startswith("disk1 · disk2")
     assert "ready (done, server1, server2)" in lines[-1]

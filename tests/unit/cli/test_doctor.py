@@ -7,7 +7,12 @@ from typing import Any
 
 import msgspec
 
-from apid.operate.health_checks import certificate, device_finding, faults_of, process_finding
+from apid.operate.health_checks import (
+    check_certificate,
+    device_finding,
+    network_findings,
+    process_finding,
+)
 from objectd import wire
 
 
@@ -22,7 +27,7 @@ def agent(host: str, *, alive: bool = True, **settings: Any) -> dict[str, Any]:
 
 def test_network_faults_are_reported_once_per_host() -> None:
     """A dead host is a failure; a faulty resource is a note with its ID and reason."""
-    findings = faults_of(
+    findings = network_findings(
         [
             agent("one", faults={}),
             agent("one", agent_mode="legacy"),
@@ -77,7 +82,7 @@ def test_expiring_certificate_is_reported() -> None:
     """A certificate is a failure from two weeks before it expires."""
     now = dt.datetime(2026, 1, 1, tzinfo=dt.UTC)
     ends = [None, *(now + dt.timedelta(days=days) for days in (100, 13, -1))]
-    assert [[finding.good for finding in certificate(end, now)] for end in ends] == [
+    assert [[finding.good for finding in check_certificate(end, now)] for end in ends] == [
         [],
         [True],
         [False],

@@ -30,7 +30,7 @@ def test_rotation_keeps_all_key_versions(cloud: Installation) -> None:
         result = CliRunner().invoke(main, ["encryption-key", "rotate", "--data", str(cloud.data)])
         assert result.exit_code == 0, result.output
     assert "version 9" in result.output
-    assert sorted(keyring.numbered(cloud.object_keys)) == list(range(10))
+    assert sorted(keyring.key_paths(cloud.object_keys)) == list(range(10))
 
 
 def test_rotate_does_not_create_keys_on_a_node_without_any(cloud: Installation) -> None:

@@ -11,7 +11,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from cli.demo.server import Demo
+from cli.demo.server import ServerDemo
 from cli.main import LazyGroup
 from core.api.client import Client
 from core.errors import Unavailable, describe
@@ -36,7 +36,7 @@ def test_the_demo_reports_why_ssh_failed(
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     unused: Any = None
     with pytest.raises(Unavailable) as raised:
-        asyncio.run(Demo(unused, unused, tmp_path)._ssh("ls"))
+        asyncio.run(ServerDemo(unused, unused, tmp_path)._ssh("ls"))
     assert raised.value.message.endswith(f": {reason}")
 
 
@@ -45,7 +45,7 @@ def test_an_api_timeout_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
         await asyncio.Event().wait()
 
     monkeypatch.setattr(asyncio, "open_connection", never_connect)
-    with pytest.raises(Unavailable, match="does not answer: timed out"):
+    with pytest.raises(Unavailable, match="does not respond: timed out"):
         asyncio.run(Client("http://192.0.2.1").call("GET", "/", timeout_s=0))
 
 

@@ -87,10 +87,10 @@ def test_healthy_cluster_is_clean(tmp_path: Path) -> None:
         for deep in (False, True):
             report = await check(cluster, deep=deep)
             assert report.clean, report.findings
-            assert report.looked["devices"] == 4
-            assert report.looked["records"] == 6
-            assert report.looked["registers"] == 18
-            assert (report.looked["bytes"] > len(BODY) * 3) == deep
+            assert report.checked["devices"] == 4
+            assert report.checked["records"] == 6
+            assert report.checked["registers"] == 18
+            assert (report.checked["bytes"] > len(BODY) * 3) == deep
             assert report.notes == ["2 blobs are not referenced yet, or await the next sweep"]
 
     on_cluster(tmp_path, scenario)
@@ -119,7 +119,7 @@ def test_incomplete_blobs_are_distinguished_from_lost_blobs(tmp_path: Path, cont
         kinds = []
         for target in cluster.cluster.blob_targets(extent.blob, policy):
             head = wire.encode(wire.DropBlobs([extent.blob]))
-            await target.link.ask(wire.DROP_BLOBS, target.device, head)
+            await target.link.request(wire.DROP_BLOBS, target.device, head)
             report = await check(cluster)
             kinds.append(dict(report.counts))
             assert "large0" in report.findings[0].text
@@ -191,11 +191,11 @@ def test_orphans_are_reported_only_after_two_sweeps(tmp_path: Path) -> None:
         for generation in (1, 2):
             for target in cluster.cluster.targets:
                 head = wire.encode(maintenance_wire.SweepCall(generation))
-                await target.link.ask(wire.BEGIN_SWEEP, target.device, head)
+                await target.link.request(wire.BEGIN_SWEEP, target.device, head)
         assert (await check(cluster)).clean  # The second sweep has not ended yet.
         for target in cluster.cluster.targets:
             head = wire.encode(maintenance_wire.SweepCall(2))
-            await target.link.ask(wire.END_SWEEP, target.device, head)
+            await target.link.request(wire.END_SWEEP, target.device, head)
         assert (await check(cluster)).counts == {"orphan": 3}
 
     on_cluster(tmp_path, scenario)
@@ -296,7 +296,7 @@ def test_rebuilt_index_equals_the_old_one(tmp_path: Path) -> None:
     assert run_fsck(data)[0] == 0
     epoch = offline.ring_of(installation)
     report_of = Report()
-    with offline.Offline(installation, epoch, report_of) as devices:
+    with offline.OfflineDevices(installation, epoch, report_of) as devices:
         devices.open_all()
         assert report_of.clean
         number, key = next(
@@ -358,7 +358,7 @@ def test_device_is_in_doubt_if_rebuilt_index_lacks_records(tmp_path: Path) -> No
 def test_device_in_use_is_not_checked_or_rebuilt(tmp_path: Path) -> None:
     data = tmp_path / "cloud"
     stored(data)
-    with offline.locked(data / "devices" / "d2"):
+    with offline.lock_device(data / "devices" / "d2"):
         code, report = run_fsck(data)
         assert code == 1
         assert report["counts"]["away"] >= 1

@@ -63,8 +63,8 @@ def test_slow_daemon_can_report_ready_after_start_timeout(tmp_path: Path) -> Non
         assert not await daemon.start(0.01)
         (tmp_path / "go").write_text("")
         assert await daemon.wait() == 0
-        assert daemon._reporting is not None
-        await daemon._reporting
+        assert daemon._report_reader is not None
+        await daemon._report_reader
         assert daemon.state.ready
 
     with program(tmp_path, "slow", text) as daemon:
@@ -83,7 +83,7 @@ def test_stopped_process_is_detected_and_killed(tmp_path: Path) -> None:
     async def work(daemon: Daemon) -> None:
         assert await daemon.start()
         assert daemon.check_heartbeat(
-            hang_detection.LOOK_S
+            hang_detection.CHECK_INTERVAL_S
         )  # Becoming ready counts as a state change.
         for _ in range(100):
             while not daemon._has_heartbeat:
@@ -93,7 +93,7 @@ def test_stopped_process_is_detected_and_killed(tmp_path: Path) -> None:
         while thread_states(daemon.state.pid) != "T":
             await asyncio.sleep(0.001)
         await asyncio.sleep(0.01)  # Let its last heartbeats be read.
-        daemon.check_heartbeat(hang_detection.LOOK_S)
+        daemon.check_heartbeat(hang_detection.CHECK_INTERVAL_S)
         assert daemon.check_heartbeat(hang_detection.SILENT_S)
         assert daemon.state.silent
         daemon.check_heartbeat(hang_detection.HUNG_S)

@@ -12,12 +12,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
-from cli.services.image import format_of, located, pair
+from cli.services.image import format_of, parse_property, resolve_source
 from core.errors import Refused, RingstackError
 from imaged.simplestreams import (
     Disk,
     check_relative_path,
-    disks,
+    find_disks,
     parse_document,
     product_files,
     root_of,
@@ -70,7 +70,7 @@ def mirror() -> Iterator[WebServer]:
 def test_the_newest_disk_of_a_product_is_fetched(mirror: WebServer, tmp_path: Path) -> None:
     """The CLI follows the index to the product's file and verifies its hash."""
     url = f"{mirror.url}/images/streams/v1/index.json"
-    image_file = located(url, "*:amd64", tmp_path, CONSOLE)
+    image_file = resolve_source(url, "*:amd64", tmp_path, CONSOLE)
     assert image_file.path.read_bytes() == made.qcow2()
     assert image_file.name == "ubuntu 24.04 LTS amd64 20260101"
     assert format_of(image_file.path) == "qcow2"
@@ -80,32 +80,34 @@ def test_ambiguous_or_unmatched_product_is_rejected(mirror: WebServer, tmp_path:
     """If several products match, the error lists them."""
     url = f"{mirror.url}/images/streams/v1/index.json"
     with pytest.raises(Refused, match="arm64"):
-        located(url, None, tmp_path, CONSOLE)
+        resolve_source(url, None, tmp_path, CONSOLE)
     with pytest.raises(Refused, match="no product"):
-        located(url, "fedora*", tmp_path, CONSOLE)
+        resolve_source(url, "fedora*", tmp_path, CONSOLE)
 
 
 def test_download_with_wrong_hash_is_rejected(mirror: WebServer, tmp_path: Path) -> None:
     mirror.files["/images/server/noble.img"] = b"x" + made.qcow2()[1:]
     with pytest.raises(Refused, match="checksum"):
-        located(f"{mirror.url}/images/streams/v1/index.json", "*:amd64", tmp_path, CONSOLE)
+        resolve_source(f"{mirror.url}/images/streams/v1/index.json", "*:amd64", tmp_path, CONSOLE)
 
 
 def test_local_files_and_urls_are_located(mirror: WebServer, tmp_path: Path) -> None:
     """A file is used in place and a URL is downloaded. Missing or short data fails."""
     path = tmp_path / "debian.raw"
     path.write_bytes(made.partitioned())
-    assert located(str(path), None, tmp_path, CONSOLE) == (path, "debian")
+    assert resolve_source(str(path), None, tmp_path, CONSOLE) == (path, "debian")
     assert format_of(path) == "raw"
     (tmp_path / "new").mkdir()
-    fetched = located(f"{mirror.url}/images/server/noble.img", None, tmp_path / "new", CONSOLE)
+    fetched = resolve_source(
+        f"{mirror.url}/images/server/noble.img", None, tmp_path / "new", CONSOLE
+    )
     assert fetched.name == "noble"
     for source in (str(tmp_path / "absent"), f"{mirror.url}/absent"):
         with pytest.raises(RingstackError):
-            located(source, None, tmp_path, CONSOLE)
+            resolve_source(source, None, tmp_path, CONSOLE)
     mirror.short.add("/images/server/noble.img")
     with pytest.raises(RingstackError):
-        located(f"{mirror.url}/images/server/noble.img", None, tmp_path / "new", CONSOLE)
+        resolve_source(f"{mirror.url}/images/server/noble.img", None, tmp_path / "new", CONSOLE)
 
 
 def test_unsafe_image_files_are_not_uploaded(tmp_path: Path) -> None:
@@ -126,7 +128,7 @@ def test_mirror_root_is_derived_from_the_url() -> None:
     """Paths are relative to the mirror's root, or else to the document's directory."""
     assert root_of("http://x/images/streams/v1/index.json") == "http://x/images/"
     assert root_of("http://x/images/list.json") == "http://x/images/"
-    assert pair("a=b=c") == ("a", "b=c")
+    assert parse_property("a=b=c") == ("a", "b=c")
 
 
 JSON = st.recursive(
@@ -149,7 +151,7 @@ def test_arbitrary_json_is_parsed_or_rejected(body: object, kind: str) -> None:
     payload = {**body, "format": kind} if isinstance(body, dict) else body
     try:
         read = parse_document(json.dumps(payload).encode())
-        paths = [*product_files(read), *(disk.path for disk in disks(read))]
+        paths = [*product_files(read), *(disk.path for disk in find_disks(read))]
     except Refused:
         return
     assert all(".." not in path.split("/") for path in paths)

@@ -21,12 +21,12 @@ from cli.cloud.up import (
     check_unchanged,
     free_port,
     save_address_settings,
-    split,
+    split_devices,
     wait_until_settled,
 )
 from cli.main import main
 from core.errors import Conflict, Refused
-from core.installation import IDENTITY, Installation, doors_of
+from core.installation import IDENTITY, Installation, public_addresses
 from ring.device import Device
 from ring.store import RingStore, local_devices
 from tests.unit.noded.cluster import add_node, create_primary
@@ -85,7 +85,7 @@ def test_devices_may_be_directories(tmp_path: Path) -> None:
     disks = [tmp_path / f"disk{n}" for n in range(3)]
     for disk in disks:
         disk.mkdir()
-    device_args = split((f"{disks[0]},{disks[1]}", str(disks[2])))
+    device_args = split_devices((f"{disks[0]},{disks[1]}", str(disks[2])))
     installation = install_cloud(tmp_path / "cloud", *device_args)
     assert [device.path for device in local_devices(installation)] == list(map(str, disks))
     check_same_devices(installation, device_args)
@@ -159,7 +159,7 @@ def elsewhere(listen: str) -> dict[str, object]:
 def test_only_single_node_cloud_can_change_address(tmp_path: Path) -> None:
     """Other nodes would still use the old address."""
     installation = install_cloud(tmp_path / "cloud", "1")
-    old = doors_of(installation.config())
+    old = public_addresses(installation.config())
     new_address = elsewhere("127.0.0.2")
     save_address_settings(installation, new_address)
     config = installation.config()

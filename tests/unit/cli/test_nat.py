@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from cli.cloud.nat import advice
+from cli.cloud.nat import egress_advice
 
 PUBLIC = {"provider:physical_network": "public"}
 CIDR = "172.24.4.0/24"
 
 
 def advice_for(*outside: dict[str, str], carried: tuple[str, ...] = (), rules: str = "") -> str:
-    return advice(outside, [CIDR], carried, rules=rules, command="ringstack nat on")
+    return egress_advice(outside, [CIDR], carried, rules=rules, command="ringstack nat on")
 
 
 def test_missing_egress_is_reported_with_a_fix() -> None:

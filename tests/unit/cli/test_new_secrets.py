@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cli.cloud.init_data_dir import new_secrets
-from core.auth.random_secret import secret_word
+from core.auth.random_secret import random_secret
 
 
 def test_no_secret_starts_with_a_dash() -> None:
@@ -17,4 +17,4 @@ def test_no_secret_starts_with_a_dash() -> None:
 
 def test_secret_starting_with_a_dash_is_regenerated() -> None:
     draws = iter((b"\xf8\0\0\0", b"\0\0\0\0"))
-    assert secret_word(lambda _: next(draws), 4) == "AAAAAA"
+    assert random_secret(lambda _: next(draws), 4) == "AAAAAA"

@@ -202,7 +202,7 @@ def test_advice_names_a_command_on_sudos_path() -> None:
     with as_unprivileged_user():
         advice = compute_prerequisites.missing_reason()
     program = shlex.split(advice.split("`sudo ")[1].rstrip("`"))[0]
-    assert shutil.which(program, path=str(compute_prerequisites.INSTALLED.parent))
+    assert shutil.which(program, path=str(compute_prerequisites.INSTALLED_COMMAND.parent))
 
 
 @pytest.mark.parametrize("whose", ["pid", "directory", "parent", "link"])

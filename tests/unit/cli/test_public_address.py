@@ -18,7 +18,7 @@ from cli.cloud.up import save_address_settings
 from cli.main import main
 from core.errors import Refused
 from core.http.server_certificate import tls_context
-from core.installation import Installation, doors_of
+from core.installation import Installation, public_addresses
 
 
 @pytest.fixture
@@ -38,11 +38,11 @@ def change(cloud: Installation, **options: object) -> dict[str, str]:
 
 def test_self_signed_tls_can_be_enabled_and_disabled(cloud: Installation) -> None:
     """Clients get the CA file's path, while local programs keep using plain HTTP."""
-    former = doors_of(cloud.config())
+    former = public_addresses(cloud.config())
     values = change(cloud, tls=True)
     assert values["AWS_ENDPOINT_URL"].startswith("https://")
-    assert values["OS_CACERT"] == values["AWS_CA_BUNDLE"] == str(cloud.own_certificate[0])
-    assert cloud.own_certificate[0].read_text().startswith("-----BEGIN CERTIFICATE")
+    assert values["OS_CACERT"] == values["AWS_CA_BUNDLE"] == str(cloud.generated_certificate[0])
+    assert cloud.generated_certificate[0].read_text().startswith("-----BEGIN CERTIFICATE")
     assert local_variables(cloud)["AWS_ENDPOINT_URL"].startswith("http://")
     assert set(cloud.config().former) == set(former)
     values = change(cloud, tls=False)
@@ -55,8 +55,8 @@ def test_self_signed_certificate_moves_with_the_cloud(cloud: Installation) -> No
     change(cloud, tls=True)
     moved = Installation(cloud.data.rename(cloud.data.with_name("elsewhere")))
     assert tls_context(moved.config()) is not None
-    assert variables(moved, moved.secrets())["OS_CACERT"] == str(moved.own_certificate[0])
-    files = [Path(shutil.copy(source, moved.data.parent)) for source in moved.own_certificate]
+    assert variables(moved, moved.secrets())["OS_CACERT"] == str(moved.generated_certificate[0])
+    files = [Path(shutil.copy(source, moved.data.parent)) for source in moved.generated_certificate]
     save_address_settings(moved, settings_of(moved, certificate=files[0], certificate_key=files[1]))
     again = Installation(moved.data.rename(cloud.data))
     assert again.config().certificate == str(files[0])
@@ -134,4 +134,4 @@ def test_clouds_yaml_includes_the_ca_certificate(cloud: Installation) -> None:
     change(cloud, tls=True)
     command = ["env", "--data", str(cloud.data), "--format", "clouds.yaml"]
     output = CliRunner().invoke(main, command).output
-    assert output.count(f"cacert: {cloud.own_certificate[0]}") == 3
+    assert output.count(f"cacert: {cloud.generated_certificate[0]}") == 3

@@ -9,7 +9,7 @@ from cli.cluster.rebalance import show_health
 from objectd.maintenance_wire import PiecesRow
 from ring.build import build, build_all
 from store.rebalance.measure import measure
-from store.repair.plan import Table
+from store.repair.plan import DeviceSummary
 from tests.model import rings
 
 
@@ -24,7 +24,7 @@ def test_each_added_replica_copies_all_data() -> None:
     target_draft = dataclasses.replace(
         begun, settings=settings, policies=rings.policies(3), devices=rings.devices(1, 3, 1)
     )
-    size = bytes_of_moves(epoch, {0: Table(rows, {})})
+    size = bytes_of_moves(epoch, {0: DeviceSummary(rows, {})})
     moves = [move for change in build_all(target_draft, epoch) for move in change.moves]
     assert sum(map(size, moves)) == 2 * 16 * 100
 
@@ -32,7 +32,7 @@ def test_each_added_replica_copies_all_data() -> None:
 def test_recovering_device_is_not_reported_as_healthy() -> None:
     """If another device failed now, its data could not be read."""
     epoch = build(rings.draft(rings.devices(1, 3, 1), part_power=4), None).epoch
-    tables = {number: Table({}, {}) for number in range(3)}
+    tables = {number: DeviceSummary({}, {}) for number in range(3)}
     for doubt in (0, 7):
         lines: list[str] = []
         show_health(

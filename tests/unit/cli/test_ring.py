@@ -343,7 +343,7 @@ def test_ring_is_readable_on_all_nodes_but_changed_on_primary(tmp_path: Path) ->
     assert other.json("status")["staged"] == []
     assert len(other.json("show")["devices"]) == 3
     for command in (("add", "--path", "x"), ("remove", "0"), ("drain", "0"), ("apply",)):
-        assert "kept on node alpha" in other.fails(*command)
+        assert "managed on primary node alpha" in other.fails(*command)
 
 
 def test_plan_warns_that_two_machines_cannot_lose_a_node(tmp_path: Path) -> None:

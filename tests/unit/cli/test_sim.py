@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from sim.commands.simulate import outcomes, replay_command
+from sim.commands.simulate import replay_command, run_in_pool
 
 
 def test_replay_command_includes_the_mutants() -> None:
@@ -21,7 +21,7 @@ def test_replay_command_includes_the_mutants() -> None:
 @pytest.mark.slow
 def test_interrupted_run_kills_its_workers() -> None:
     """The run waits neither for running seeds nor for queued ones."""
-    running = outcomes(17, 100, frozenset())
+    running = run_in_pool(17, 100, frozenset())
     assert next(running).seed == 17
     workers = multiprocessing.active_children()
     with pytest.raises(KeyboardInterrupt):

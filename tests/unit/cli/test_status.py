@@ -17,13 +17,13 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from apid.operate.processes import helpers_of, processes, pss_bytes
+from apid.operate.processes import helper_processes, processes, pss_bytes
 from cli.cloud.init_data_dir import install
 from cli.cloud.up import log_tail
 from cli.main import main
 from cli.supervisor.daemon import DaemonSpec
 from cli.supervisor.main import Supervisor
-from computed.fakehost import check_rights
+from computed.fakehost import check_permissions
 from core.errors import Refused
 from core.installation import Installation
 from core.runtime import netns
@@ -195,16 +195,16 @@ def test_helper_process_is_listed_once(tmp_path: Path) -> None:
         fake_process("libvirtd", f"{data}/libvirtd.pid", code=fork) as pid,
         fake_process("libvirtd", f"{data}-2/libvirtd.pid"),
     ):
-        assert helpers_of(Installation(data)) == [("libvirtd", pid)]
+        assert helper_processes(Installation(data)) == [("libvirtd", pid)]
 
 
 def test_in_memory_hosts_require_the_supervisors_user(tmp_path: Path) -> None:
     installation = install_cloud(tmp_path / "cloud", "1")
     with fake_process("python", "cli.supervisor", "--data", str(installation.data)) as pid:
         installation.pid_file.write_text(f"{pid}\n")
-        check_rights(installation, os.geteuid())
+        check_permissions(installation, os.geteuid())
         with pytest.raises(Refused, match="sudo"):
-            check_rights(installation, os.geteuid() + 1)
+            check_permissions(installation, os.geteuid() + 1)
 
 
 def test_supervisor_stopped_during_startup_reports_no_failure(tmp_path: Path) -> None:

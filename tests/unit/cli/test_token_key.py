@@ -36,11 +36,11 @@ def test_keys_rotate_and_are_listed(tmp_path: Path) -> None:
         (2, "primary"),
     ]
     listing = run("token-key", "list", *data)
-    for path in keyring.numbered(cloud.keys).values():
+    for path in keyring.key_paths(cloud.keys).values():
         assert path.read_text().strip() not in listing
     for _ in range(5):
         run("token-key", "rotate", "--keep", "3", *data)
-    assert sorted(keyring.numbered(cloud.keys)) == [0, 6, 7]
+    assert sorted(keyring.key_paths(cloud.keys)) == [0, 6, 7]
 
 
 def test_rotate_without_a_cloud_fails(tmp_path: Path) -> None:

@@ -15,8 +15,8 @@ from click.testing import CliRunner
 
 from apid.operate import ring_change
 from cli.cloud.up import (
-    CONNECTIONS,
-    change,
+    EPHEMERAL_PORT_RANGE,
+    apply_changed_options,
     check_unchanged,
     free_port,
     save_address_settings,
@@ -40,7 +40,7 @@ def test_free_port_is_below_the_ephemeral_range() -> None:
     """An outgoing connection could otherwise take the port during a restart."""
     ports = {free_port("127.0.0.1") for _ in range(20)}
     assert len(ports) == 20
-    assert max(ports) < int(CONNECTIONS.read_text().split()[0])
+    assert max(ports) < int(EPHEMERAL_PORT_RANGE.read_text().split()[0])
 
 
 def test_an_address_of_another_machine_is_an_error() -> None:
@@ -94,11 +94,11 @@ def test_moved_primary_node_is_listed_at_its_new_address(tmp_path: Path) -> None
     """Join tokens direct new machines to the address in the membership list."""
     installation = alone(tmp_path / "cloud")
     for host in ("127.0.0.2", "127.0.0.3"):
-        change(installation, {}, f"{host}:{free_port(host)}", plain_links=False)
+        apply_changed_options(installation, {}, f"{host}:{free_port(host)}", plain_links=False)
         assert configured_hosts(installation) == {f"tls:{host}"}
     with pytest.raises(Conflict, match="--plain-links"):
         check_unchanged(installation, {"plain_links": True}, {})
-    change(installation, {}, None, plain_links=True)
+    apply_changed_options(installation, {}, None, plain_links=True)
     assert configured_hosts(installation) == {"tls:127.0.0.3", "tcp:127.0.0.3"}
 
 
@@ -126,7 +126,7 @@ def test_interrupted_address_change_is_finished_by_next_start(tmp_path: Path) ->
         words = (str(installation.data), f"127.0.0.2:{free_port('127.0.0.2')}", str(write), "{}")
         done = subprocess.run([sys.executable, "-B", "-c", KILLED, *words], check=False)
         assert done.returncode in {0, 9}
-        change(installation, {}, None, plain_links=False)
+        apply_changed_options(installation, {}, None, plain_links=False)
         if installation.config().cluster_listen is None:
             assert RingStore(installation.ring).numbers() == [1]
         else:
@@ -141,13 +141,15 @@ def test_name_and_zone_change_is_atomic(tmp_path: Path) -> None:
     """A node with another name in the ring would serve no device. No data moves."""
     for write in itertools.count():
         installation = alone(tmp_path / str(write))
-        change(installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False)
+        apply_changed_options(
+            installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False
+        )
         store = RingStore(installation.ring)
         before = store.current()
         words = (str(installation.data), "", str(write), '{"node": "alpha", "zone": 7}')
         done = subprocess.run([sys.executable, "-B", "-c", KILLED, *words], check=False)
         assert done.returncode in {0, 9}
-        change(installation, {}, None, plain_links=False)
+        apply_changed_options(installation, {}, None, plain_links=False)
         config, epoch, roster = installation.config(), store.current(), membership_of(installation)
         assert epoch is not None
         assert before is not None
@@ -163,7 +165,7 @@ def test_name_and_zone_change_is_atomic(tmp_path: Path) -> None:
 
 
 def rename(installation: Installation, **options: object) -> None:
-    change(installation, options, None, plain_links=False)
+    apply_changed_options(installation, options, None, plain_links=False)
 
 
 def as_if_run(installation: Installation) -> None:
@@ -194,7 +196,9 @@ def test_copy_from_before_a_rename_accepts_only_the_same_name(tmp_path: Path, op
     installation = install_cloud(tmp_path / "data", *(str(tmp_path / letter) for letter in "abc"))
     save_address_settings(installation, elsewhere("127.0.0.1"))
     if opened:
-        change(installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False)
+        apply_changed_options(
+            installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False
+        )
     shutil.copytree(installation.data, tmp_path / "copy")
     rename(installation, node="alpha", zone=7)
     as_if_run(installation)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cli.services.usage import month_of, row_of, write
+from cli.services.usage import parse_month, row_of, write_csv
 from core.errors import Refused
 from meterd.accounting.focus import focus_row
 
@@ -29,14 +29,14 @@ ITEM: dict[str, Any] = {
 
 
 def test_a_month_ends_where_the_next_begins() -> None:
-    start, end = month_of("2026-12")
+    start, end = parse_month("2026-12")
     assert (start.isoformat()[:10], end.isoformat()[:10]) == ("2026-12-01", "2027-01-01")
 
 
 @pytest.mark.parametrize("written", ["2026", "2026-13", "9999-12", "x"])
 def test_invalid_month_is_rejected(written: str) -> None:
     with pytest.raises(Refused):
-        month_of(written)
+        parse_month(written)
 
 
 def test_focus_has_quantities_in_the_unit_of_the_price() -> None:
@@ -52,5 +52,5 @@ def test_native_format_has_quantities_in_the_price_unit() -> None:
 
 
 def test_csv_output_escapes_spreadsheet_formulas(capsys: pytest.CaptureFixture[str]) -> None:
-    write([{"name": "=1+1", "cost": "1"}])
+    write_csv([{"name": "=1+1", "cost": "1"}])
     assert capsys.readouterr().out.split() == ["name,cost", "'=1+1,1"]

@@ -14,15 +14,15 @@ from click.testing import CliRunner
 
 from cli.cloud.init_data_dir import install
 from cli.main import main
-from cli.services.volume import connect
+from cli.services.volume import ensure_attachment
 from cli.services.volume_attachment import (
-    Attached,
+    LocalAttachment,
     client_of,
     devices_of,
     is_alive,
     is_nbdfuse_for,
     list_attachments,
-    loops_of,
+    loop_devices_of,
     save_attachment,
 )
 from core.auth import keyring
@@ -46,7 +46,9 @@ def test_copied_cloud_does_not_use_the_originals_devices(tmp_path: Path) -> None
     """The copy uses its own sockets, and the original's attachments are unaffected."""
     original, copy = Installation(tmp_path / "a"), Installation(tmp_path / "b")
     socket = str(original.volume_sockets / "0a1b.sock")
-    attached = Attached("v", "data", "att", socket, "att", device="/dev/loop9", pid=os.getpid())
+    attached = LocalAttachment(
+        "v", "data", "att", socket, "att", device="/dev/loop9", pid=os.getpid()
+    )
     save_attachment(original, attached)
     shutil.copytree(original.data, copy.data)
     assert list_attachments(original) == [attached]
@@ -61,7 +63,7 @@ def test_reused_device_or_pid_is_not_mistaken_for_the_attachment(tmp_path: Path)
     (tmp_path / "nbd0").mkdir()
     pid_file = tmp_path / "nbd0" / "pid"
     pid_file.write_text("77\n")
-    attached = Attached("v", "data", "att", "", "att", device="/dev/nbd0")
+    attached = LocalAttachment("v", "data", "att", "", "att", device="/dev/nbd0")
     attached.client = client_of("/dev/nbd0", tmp_path)
     assert is_alive(installation, attached, tmp_path)
     pid_file.write_text("78\n")
@@ -91,9 +93,11 @@ def test_reused_volume_name_resolves_to_the_new_volume(tmp_path: Path) -> None:
     server = FrameServer(RealEnv(), installation.secrets().cluster_key, calls.handle)
     site.run(server.listen(installation.api_socket))
 
-    def attach(name: str) -> Attached:
-        work = partial(connect, installation, name, read_only=False, snapshot=None, at=None)
-        attached: Attached = site.run(site.loop.run_in_executor(None, work))
+    def attach(name: str) -> LocalAttachment:
+        work = partial(
+            ensure_attachment, installation, name, read_only=False, snapshot=None, at=None
+        )
+        attached: LocalAttachment = site.run(site.loop.run_in_executor(None, work))
         return attached
 
     try:
@@ -118,9 +122,9 @@ def test_loop_device_is_found_for_any_directory_name(tmp_path: Path) -> None:
     file.write_bytes(bytes(4096))
     device = subprocess.check_output(["losetup", "-f", "--show", file], text=True).strip()
     try:
-        assert loops_of(file) == loops_of(tmp_path / "link/mount/volume") == [device]
-        assert loops_of(tmp_path / "my") == []
+        assert loop_devices_of(file) == loop_devices_of(tmp_path / "link/mount/volume") == [device]
+        assert loop_devices_of(tmp_path / "my") == []
         file.unlink()
-        assert loops_of(file) == [device]
+        assert loop_devices_of(file) == [device]
     finally:
         subprocess.run(["losetup", "-d", device], check=True)

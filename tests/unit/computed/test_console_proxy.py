@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from websockets.asyncio.client import connect
 
-from computed.agent.fake_hypervisor import GREETING, PROMPT
+from computed.agent.fake_hypervisor import PROMPT, VNC_GREETING
 from computed.console_proxy import CONNECTIONS_PER_TOKEN_MAX, ConsoleProxy, read_static_file
 from core.api.server import ApiServer
 from core.auth.revocation import GRANT, Revocation, RevocationList
@@ -79,10 +79,10 @@ def test_token_opens_only_its_own_console(tmp_path: Path) -> None:
 
     async def work() -> None:
         async with connect(f"ws://{consoles.at}{screen}") as client:
-            assert await client.recv() == GREETING
-            await client.send(GREETING)
+            assert await client.recv() == VNC_GREETING
+            await client.send(VNC_GREETING)
             end = consoles.machine.consoles[-1]
-            assert await asyncio.to_thread(end.recv, 100) == GREETING
+            assert await asyncio.to_thread(end.recv, 100) == VNC_GREETING
         async with connect(f"ws://{consoles.at}{serial}") as client:
             assert await client.recv() == PROMPT
             await client.send(b"root\n")
@@ -116,7 +116,7 @@ def test_cross_origin_websocket_is_rejected(tmp_path: Path) -> None:
                 await connect(url, origin=websockets.Origin(origin))
         same_origin = websockets.Origin(f"http://{consoles.at}")
         async with connect(url, origin=same_origin) as client:
-            assert await client.recv() == GREETING
+            assert await client.recv() == VNC_GREETING
 
     consoles.run(work)
     consoles.site.close()
@@ -131,10 +131,10 @@ def test_concurrent_connections_per_token_are_limited(tmp_path: Path) -> None:
         async with contextlib.AsyncExitStack() as stack:
             for _ in range(CONNECTIONS_PER_TOKEN_MAX):
                 client = await stack.enter_async_context(connect(url))
-                assert await client.recv() == GREETING
+                assert await client.recv() == VNC_GREETING
             await ends(url, 1013)
         async with connect(url) as client:
-            assert await client.recv() == GREETING
+            assert await client.recv() == VNC_GREETING
 
     consoles.run(work)
     consoles.site.close()
@@ -150,15 +150,15 @@ def test_console_closes_when_its_users_role_is_revoked(tmp_path: Path) -> None:
             connect(f"ws://{consoles.at}{screen}") as client,
             connect(f"ws://{consoles.at}{other}") as colleague,
         ):
-            assert await client.recv() == await colleague.recv() == GREETING
+            assert await client.recv() == await colleague.recv() == VNC_GREETING
             lost = f"{'m' * 31}d/{PROJECTS['demo']}"
             consoles.revoked.add(Revocation(1, GRANT, lost, consoles.site.env.wall_us()))
             with pytest.raises(websockets.ConnectionClosed):
                 await client.recv()
             assert client.close_code == 1008
-            await colleague.send(GREETING)
+            await colleague.send(VNC_GREETING)
             end = consoles.machine.consoles[-1]
-            assert await asyncio.to_thread(end.recv, 100) == GREETING
+            assert await asyncio.to_thread(end.recv, 100) == VNC_GREETING
         await ends(f"ws://{consoles.at}{screen}", 1008)
 
     consoles.run(work)

@@ -158,7 +158,7 @@ def test_boot_fails_early_when_its_host_dies(small: ComputeHarness) -> None:
             await asyncio.sleep(0.02)
             if small.steps.count >= 7:
                 small.env.advance(4)
-                small.service.reported.wake(name)
+                small.service.observed_state_changed.wake(name)
 
     background = small.loop.create_task(later())
     small.run_until_idle(30)
@@ -177,7 +177,7 @@ def test_hosts_are_not_considered_dead_after_a_suspend(small: ComputeHarness) ->
         small.wait_for(lambda: small.show(name)["OS-EXT-STS:task_state"] == "spawning")
         small.run(asyncio.sleep(0.1))  # The job is now waiting for its host.
         small.env.advance(800)
-        small.service.reported.wake(name)
+        small.service.observed_state_changed.wake(name)
         small.run(asyncio.sleep(0.05))
         call_hosts()
         small.rest()

@@ -96,7 +96,7 @@ def test_returning_host_receives_pending_deletions(small: ComputeHarness) -> Non
     machines = small.fakes[host].machines
     small.apis[host].down = True
     assert small.call("DELETE", f"/servers/{name}").status == 204
-    with small.hurry(name):  # Advance until the host is considered lost.
+    with small.fast_forward(name):  # Advance until the host is considered lost.
         small.run_until_idle()
     assert small.status(name) == "gone"
     assert machines[name].power == RUNNING

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from computed.agent.cleanup import stop_all
-from computed.agent.fake_hypervisor import FakeHypervisor, Machine
-from computed.agent.loop import BOOT_S, RESTART_S, CommandLog
+from computed.agent.fake_hypervisor import FakeGuest, FakeHypervisor
+from computed.agent.loop import BOOT_S, RESTART_BACKOFF_S, CommandLog
 from computed.contract import CRASHED, PAUSED, RUNNING, STOPPED, Capacity, Domain
 from core.errors import Unavailable
-from tests.support.agent_harness import AgentSite
+from tests.support.agent_harness import AgentHarness
 from tests.support.virtual_time import World, run
 
 CAPACITY = Capacity(8, 8192, 100, "QEMU", 7002000, "h1")
@@ -21,13 +21,13 @@ MACHINE = Domain("s1", "instance-00000001", 64, 1)
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[AgentSite]:
-    site = AgentSite(tmp_path)
+def site(tmp_path: Path) -> Iterator[AgentHarness]:
+    site = AgentHarness(tmp_path)
     yield site
     site.close()
 
 
-def boot_with_power(site: AgentSite, power: str) -> tuple[str, Machine]:
+def boot_with_power(site: AgentHarness, power: str) -> tuple[str, FakeGuest]:
     """Boot a server, set its machine's power state and reset the call counters."""
     server = site.boot()["id"]
     machine = site.fake.machines[server]
@@ -38,7 +38,7 @@ def boot_with_power(site: AgentSite, power: str) -> tuple[str, Machine]:
 
 @pytest.mark.parametrize(("power", "after"), [(CRASHED, RUNNING), (STOPPED, STOPPED)])
 def test_crashed_guest_restarts_but_powered_off_guest_does_not(
-    site: AgentSite, power: str, after: str
+    site: AgentHarness, power: str, after: str
 ) -> None:
     _, machine = boot_with_power(site, power)
     site.start()
@@ -46,7 +46,7 @@ def test_crashed_guest_restarts_but_powered_off_guest_does_not(
     assert machine.power == after
 
 
-def test_after_a_power_cut_guests_boot_a_few_at_a_time(site: AgentSite) -> None:
+def test_after_a_power_cut_guests_boot_a_few_at_a_time(site: AgentHarness) -> None:
     """The limit matters on hosts with emulated CPUs. Every guest starts eventually."""
     site.boot(min_count=6, max_count=6)
     machines = site.fake.machines.values()
@@ -60,17 +60,17 @@ def test_after_a_power_cut_guests_boot_a_few_at_a_time(site: AgentSite) -> None:
     assert running == [2, 4, 6]
 
 
-def test_repeatedly_crashing_guest_is_restarted_with_backoff(site: AgentSite) -> None:
+def test_repeatedly_crashing_guest_is_restarted_with_backoff(site: AgentHarness) -> None:
     _, machine = boot_with_power(site, CRASHED)
     site.start()
     for _ in range(600):
         site.wait(1)
         if machine.power == RUNNING:
             machine.power = CRASHED
-    assert machine.boots == len(RESTART_S)
+    assert machine.boots == len(RESTART_BACKOFF_S)
 
 
-def test_guest_starts_as_soon_as_its_disks_are_available(site: AgentSite) -> None:
+def test_guest_starts_as_soon_as_its_disks_are_available(site: AgentHarness) -> None:
     """Storage can be slow after a power cut. A failed start does not count as a crash."""
     _, machine = boot_with_power(site, CRASHED)
     site.fake.failing["start"] = Unavailable("Away", "the disk is not served yet")
@@ -87,7 +87,7 @@ def test_shutdown_is_repeated_for_up_to_a_minute(deaf_s: int, verb: str) -> None
 
     async def work(world: World) -> None:
         fake = FakeHypervisor(world.env(), CAPACITY)
-        fake.machines["s1"] = Machine(MACHINE, RUNNING)
+        fake.machines["s1"] = FakeGuest(MACHINE, RUNNING)
         fake.ignores_shutdown = {"s1"}
         asyncio.get_running_loop().call_later(deaf_s, fake.ignores_shutdown.clear)
         begun_s = asyncio.get_running_loop().time()
@@ -105,9 +105,9 @@ def test_shutdown_error_for_one_guest_does_not_affect_others() -> None:
     async def work(world: World) -> None:
         fake = FakeHypervisor(world.env(), CAPACITY)
         fake.machines = {
-            "s1": Machine(MACHINE, RUNNING),
-            "s2": Machine(MACHINE, RUNNING),
-            "s3": Machine(MACHINE, PAUSED),
+            "s1": FakeGuest(MACHINE, RUNNING),
+            "s2": FakeGuest(MACHINE, RUNNING),
+            "s3": FakeGuest(MACHINE, PAUSED),
         }
         fake.failing["shutdown"] = Unavailable("Gone", "Unable to read from monitor")
         asyncio.get_running_loop().call_later(1, fake.failing.clear)
@@ -118,7 +118,7 @@ def test_shutdown_error_for_one_guest_does_not_affect_others() -> None:
     run(work)
 
 
-def test_stopped_server_stays_stopped_after_a_power_cut(site: AgentSite) -> None:
+def test_stopped_server_stays_stopped_after_a_power_cut(site: AgentHarness) -> None:
     """After a power cut, the hypervisor reports the stopped machine as crashed."""
     server, machine = boot_with_power(site, RUNNING)
     site.act(server, "os-stop")
@@ -128,7 +128,7 @@ def test_stopped_server_stays_stopped_after_a_power_cut(site: AgentSite) -> None
     assert (site.told().power, machine.boots) == (STOPPED, 0)
 
 
-def test_each_stop_gets_a_new_graceful_shutdown(site: AgentSite) -> None:
+def test_each_stop_gets_a_new_graceful_shutdown(site: AgentHarness) -> None:
     """A guest that ignored a soft reboot still gets its grace period on a later stop."""
     (server, machine), verbs = boot_with_power(site, RUNNING), site.fake.verbs
     site.fake.ignores_shutdown = {server}
@@ -144,7 +144,7 @@ def test_each_stop_gets_a_new_graceful_shutdown(site: AgentSite) -> None:
     assert (machine.power, verbs["shutdown"], verbs["stop"]) == (STOPPED, 2, 1)
 
 
-def test_agent_keeps_working_on_a_full_disk(site: AgentSite, tmp_path: Path) -> None:
+def test_agent_keeps_working_on_a_full_disk(site: AgentHarness, tmp_path: Path) -> None:
     """Completed commands are saved once there is space, and none is repeated meanwhile."""
     server, machine = boot_with_power(site, RUNNING)
     site.orders_file, site.line.lost = tmp_path / "state" / "orders.json", {"POST"}
@@ -159,7 +159,7 @@ def test_agent_keeps_working_on_a_full_disk(site: AgentSite, tmp_path: Path) -> 
     assert CommandLog(site.orders_file).done == {server: 2}
 
 
-def test_grace_period_starts_when_shutdown_is_delivered(site: AgentSite) -> None:
+def test_grace_period_starts_when_shutdown_is_delivered(site: AgentHarness) -> None:
     """The guest agent blocks for a minute before the power button is pressed."""
 
     class Late(FakeHypervisor):

@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from computed.placement.candidates import Group, ProviderSummary, candidates
+from computed.placement.candidates import ProviderSummary, RequestGroup, find_candidates
 from computed.scheduler import filters
 from computed.scheduler.filters import HostView, Inventory, RequestSpec
 from tests.support.compute_harness import ComputeHarness
@@ -103,13 +103,13 @@ def host(name: str, room: int, **columns: Any) -> HostView:
 
 def test_scheduler_reasons_name_the_host_and_shortfall() -> None:
     hosts = [host("a", 100), host("b", 900, alive=False), host("c", 700), host("d", 800)]
-    verdict = filters.choose(hosts, RequestSpec({"MEMORY_MB": 612}))
+    verdict = filters.choose_host(hosts, RequestSpec({"MEMORY_MB": 612}))
     assert verdict.host is not None
     assert verdict.host.name == "d"
     reasons_by_host = {reason[0]: reason[2] for reason in verdict.reasons}
     assert reasons_by_host["a"] == "MB of RAM short by 512"
     assert reasons_by_host["b"] == "it is down"
-    nobody = filters.choose(hosts, RequestSpec({"MEMORY_MB": 2000}))
+    nobody = filters.choose_host(hosts, RequestSpec({"MEMORY_MB": 2000}))
     assert nobody.host is None
     assert nobody.summary().startswith("No valid host was found. a: ")
 
@@ -121,7 +121,7 @@ def test_scheduler_reasons_name_the_host_and_shortfall() -> None:
 )
 def test_scheduler_picks_the_roomiest_host_that_fits(rooms: list[int], wanted: int) -> None:
     hosts = [host(f"h{at}", room) for at, room in enumerate(rooms)]
-    verdict = filters.choose(hosts, RequestSpec({"MEMORY_MB": wanted}))
+    verdict = filters.choose_host(hosts, RequestSpec({"MEMORY_MB": wanted}))
     assert (verdict.host is None) == (max(rooms) < wanted)
     assert len(verdict.reasons) == len(hosts)
     if verdict.host is not None:
@@ -137,9 +137,9 @@ def test_candidates_never_exceed_the_inventory(rooms: list[int], wanted: int) ->
         )
         for at, room in enumerate(rooms)
     ]
-    groups = [Group("_a", {"VCPU": wanted}), Group("_b", {"VCPU": wanted})]
+    groups = [RequestGroup("_a", {"VCPU": wanted}), RequestGroup("_b", {"VCPU": wanted})]
     for isolate in (False, True):
-        for candidate in candidates(offers, groups, isolate=isolate):
+        for candidate in find_candidates(offers, groups, isolate=isolate):
             for name, amounts in candidate.amounts.items():
                 assert amounts["VCPU"] <= rooms[int(name[1:])]
             assert not isolate or len(candidate.amounts) == 2

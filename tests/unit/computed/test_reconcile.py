@@ -9,7 +9,7 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from computed.agent import reconcile
-from computed.agent.fake_hypervisor import FakeHypervisor, Machine
+from computed.agent.fake_hypervisor import FakeGuest, FakeHypervisor
 from computed.contract import (
     ABSENT,
     CRASHED,
@@ -59,27 +59,27 @@ def verbs(steps: list[reconcile.Step]) -> list[str]:
 
 def test_new_server_is_defined_and_started() -> None:
     desired = DesiredServer("s1", domain(), RUNNING, (Command(1, "start"),))
-    steps = reconcile.steps(desired_state(desired), {}, {})
+    steps = reconcile.plan_steps(desired_state(desired), {}, {})
     assert verbs(steps) == ["define", "start"]
     assert steps[-1].command == 1
     observed = Observed("s1", RUNNING, disks=("a",), interfaces=("p",))
-    assert reconcile.steps(desired_state(desired), {"s1": observed}, {"s1": 1}) == []
+    assert reconcile.plan_steps(desired_state(desired), {"s1": observed}, {"s1": 1}) == []
 
 
 def test_guest_that_powered_off_stays_off() -> None:
     desired = DesiredServer("s1", domain(), RUNNING, (Command(1, "start"),))
     observed = Observed("s1", STOPPED, disks=("a",), interfaces=("p",))
-    assert reconcile.steps(desired_state(desired), {"s1": observed}, {"s1": 1}) == []
+    assert reconcile.plan_steps(desired_state(desired), {"s1": observed}, {"s1": 1}) == []
 
 
 def test_only_explicitly_removed_items_are_deleted() -> None:
     """A machine or device missing from the desired state stays, as it may be unknown."""
     observed = {"s1": Observed("s1", RUNNING), "s2": Observed("s2", STOPPED)}
-    steps = reconcile.steps(desired_state(DesiredServer("s2", None)), observed, {})
+    steps = reconcile.plan_steps(desired_state(DesiredServer("s2", None)), observed, {})
     assert [(step.server_id, step.verb) for step in steps] == [("s2", "destroy")]
     observed_server = Observed("s1", RUNNING, disks=("a", "b", "c"), interfaces=("p", "q", "r"))
     desired = DesiredServer("s1", domain(), RUNNING, gone=("b", "q", "x"))
-    steps = reconcile.steps(desired_state(desired), {"s1": observed_server}, {})
+    steps = reconcile.plan_steps(desired_state(desired), {"s1": observed_server}, {})
     assert [(step.verb, step.name) for step in steps] == [
         ("detach_disk", "b"),
         ("detach_interface", "q"),
@@ -89,7 +89,7 @@ def test_only_explicitly_removed_items_are_deleted() -> None:
 def test_devices_are_detached_before_others_are_attached() -> None:
     desired = DesiredServer("s1", domain(disks=("a", "b"), nics=("q",)), RUNNING, gone=("c", "p"))
     observed = Observed("s1", RUNNING, disks=("a", "c"), interfaces=("p",))
-    assert verbs(reconcile.steps(desired_state(desired), {"s1": observed}, {})) == [
+    assert verbs(reconcile.plan_steps(desired_state(desired), {"s1": observed}, {})) == [
         "detach_disk",
         "detach_interface",
         "attach_disk",
@@ -103,7 +103,7 @@ def test_disk_resize_waits_until_a_suspended_guest_resumes() -> None:
     steps_per_state = []
     for power, goal in ((RUNNING, SUSPENDED), (SUSPENDED, SUSPENDED), (SUSPENDED, RUNNING)):
         observed = {"s1": Observed("s1", power, disks=("a",), interfaces=("p",))}
-        steps = reconcile.steps(
+        steps = reconcile.plan_steps(
             desired_state(DesiredServer("s1", domain(), goal, commands)), observed, {}
         )
         steps_per_state.append([(step.verb, step.command) for step in steps])
@@ -143,7 +143,7 @@ def test_one_servers_fault_does_not_affect_another() -> None:
     )
 
     async def run() -> None:
-        fake.machines["s1"] = Machine(domain(), RUNNING)
+        fake.machines["s1"] = FakeGuest(domain(), RUNNING)
         fake.failing["attach_disk"] = Unavailable("Down", "no such export")
         await hands.pass_once(both)
         assert "no such export" in hands.faults["s1"]
@@ -166,7 +166,7 @@ def test_power_steps_precede_a_pending_detach(power: str, goal: str, kind: str, 
     commands = (Command(1, kind),) if kind else ()
     desired = DesiredServer("s1", domain(disks=()), goal, commands, gone=("a",))
     observed = Observed("s1", power, disks=("a",), interfaces=("p",))
-    assert verbs(reconcile.steps(desired_state(desired), {"s1": observed}, {}))[0] == verb
+    assert verbs(reconcile.plan_steps(desired_state(desired), {"s1": observed}, {}))[0] == verb
 
 
 @settings(max_examples=150, deadline=None, derandomize=True)
@@ -184,7 +184,7 @@ def test_steps_converge_to_the_desired_state(
     """From any state and pending commands, a few passes leave no further steps."""
     fake = FakeHypervisor(ENV, CAPACITY)
     if power != ABSENT:
-        machine = Machine(domain(disks=tuple(sorted(held))), power)
+        machine = FakeGuest(domain(disks=tuple(sorted(held))), power)
         machine.disks = {disk.attachment_id: disk for disk in machine.domain.disks}
         fake.machines["s1"] = machine
     commands = tuple(

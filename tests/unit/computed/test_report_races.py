@@ -15,7 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from blockd.db import attachments
-from computed.agent.fake_hypervisor import Machine
+from computed.agent.fake_hypervisor import FakeGuest
 from computed.agent.loop import Agent, CommandLog
 from computed.db import servers
 from computed.jobs.server_job import ServerJob
@@ -27,7 +27,7 @@ from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 from tests.support.identity_harness import Reply, reply_of
 
 
-def machine_of(site: ComputeHarness, name: str) -> Machine:
+def machine_of(site: ComputeHarness, name: str) -> FakeGuest:
     return next(
         hypervisor.machines[name]
         for hypervisor in site.fakes.values()
@@ -158,13 +158,13 @@ def test_server_starts_only_after_its_disk_is_reconnected(
         host.failing.clear()
         for _ in range(50):  # Give the host time to act on its desired state.
             await asyncio.sleep(0.005)
-        starts.append(machine.booted)
+        starts.append(machine.boot_disks)
         return await plain(*args, **options)
 
     daemon.open = open_late
     small.act(name, "reboot", {"type": "HARD"})
     assert small.status(name) == "ACTIVE"
-    assert [*starts, machine.booted] == [(attachment_id,), (attachment_id,)]
+    assert [*starts, machine.boot_disks] == [(attachment_id,), (attachment_id,)]
     (row,) = small.volumes.rows(attachments.TABLE)
     assert row["connection"]["data"]["node"] == "node1"
 
@@ -303,7 +303,7 @@ def test_concurrent_power_orders_are_both_kept(small: ComputeHarness) -> None:
     async def command(kind: str) -> None:
         async with plain() as db:
             columns = servers.power_request_columns(await servers.get(db, name), "running", kind)
-            await servers.change(db, small.service, name, **columns)
+            await servers.update(db, small.service, name, **columns)
 
     @contextlib.asynccontextmanager
     async def write() -> AsyncIterator[Connection]:

@@ -141,7 +141,7 @@ def test_documented_state_diagram_matches_the_state_table() -> None:
 
 def test_every_state_has_a_status_and_actions_use_known_states() -> None:
     for action in ACTIONS.values():
-        assert not action.end or action.end in STATUSES
+        assert not action.end_state or action.end_state in STATUSES
         assert set(action.states) <= set(STATUSES)
     for words in STATUSES.values():
         assert "" in words

@@ -9,7 +9,7 @@ import pytest
 
 from authd.catalog import services
 from authd.resource import limits
-from computed.agent.fake_hypervisor import Machine
+from computed.agent.fake_hypervisor import FakeGuest
 from computed.db import servers
 from core.sql import rows
 from core.sql.database import Connection
@@ -245,7 +245,7 @@ def test_password_change_requires_the_guest_agent_property(small: ComputeHarness
     assert machine.passwords == {"me": "s3cret"}
 
 
-def machine_of(site: ComputeHarness, name: str) -> Machine:
+def machine_of(site: ComputeHarness, name: str) -> FakeGuest:
     return next(fake.machines[name] for fake in site.fakes.values() if name in fake.machines)
 
 
@@ -312,7 +312,7 @@ def test_aborted_rebuild_keeps_volume_and_domain_on_the_same_image(
     small.images.add(OTHER, name="other", properties={"hw_firmware_type": "uefi"})
     name, root = booted(small)
     small.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": OTHER}})
-    loops = (small.worker.run_for_ever(), *(agent.run_forever() for agent in small.agents.values()))
+    loops = (small.worker.run_forever(), *(agent.run_forever() for agent in small.agents.values()))
     tasks: list[asyncio.Task[None]] = [small.loop.create_task(loop) for loop in loops]
     small.wait_for(lambda: small.volumes.all_volumes[root].status == "downloading")
     small.run(small._stop(tasks))

@@ -22,7 +22,7 @@ from core.errors import NotFound, Unavailable
 from core.real import RealEnv
 
 needs_libvirt = pytest.mark.skipif(
-    not (libvirt_loader.DEBIAN / "libvirt.py").exists(), reason=libvirt_loader.PACKAGE
+    not (libvirt_loader.DEBIAN_PACKAGES_DIR / "libvirt.py").exists(), reason=libvirt_loader.PACKAGE
 )
 CAPACITY = Capacity(1, 1024, 1, "QEMU", 0, "h1")
 

@@ -11,18 +11,18 @@ import pytest
 from computed.agent.loop import HEARTBEAT_S, CommandLog
 from computed.contract import RUNNING, STOPPED
 from core.errors import Unavailable
-from tests.support.agent_harness import AgentSite
+from tests.support.agent_harness import AgentHarness
 from tests.support.compute_harness import IMAGE
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[AgentSite]:
-    site = AgentSite(tmp_path)
+def site(tmp_path: Path) -> Iterator[AgentHarness]:
+    site = AgentHarness(tmp_path)
     yield site
     site.close()
 
 
-def running(site: AgentSite) -> str:
+def running(site: AgentHarness) -> str:
     """Create a server that the agent has started and reported, and return its ID."""
     site.start()
     server = site.begin()
@@ -31,14 +31,14 @@ def running(site: AgentSite) -> str:
     return server
 
 
-def test_server_is_started_and_deleted(site: AgentSite) -> None:
+def test_server_is_started_and_deleted(site: AgentHarness) -> None:
     """The agent creates, reports and removes the server, leaving nothing behind."""
     site.call("DELETE", f"/servers/{running(site)}")
     site.wait(2)
     assert (site.fake.machines, site.line.reports[-1].servers) == ({}, ())
 
 
-def test_order_is_executed_once_across_an_agent_crash(site: AgentSite) -> None:
+def test_order_is_executed_once_across_an_agent_crash(site: AgentHarness) -> None:
     """A reboot is not repeated after a crash. The API missed the report and still requests it."""
     server = running(site)
     machine, done = site.fake.machines[server], site.told().command_done
@@ -55,7 +55,7 @@ def test_order_is_executed_once_across_an_agent_crash(site: AgentSite) -> None:
     assert (machine.boots, site.status(server)) == (boots + 1, "ACTIVE")
 
 
-def test_failure_is_reported_and_retried(site: AgentSite) -> None:
+def test_failure_is_reported_and_retried(site: AgentHarness) -> None:
     """The reason is reported even if the domain does not exist yet."""
     site.fake.failing["define"] = Unavailable("NoRoom", "there is no room")
     site.start()
@@ -67,7 +67,7 @@ def test_failure_is_reported_and_retried(site: AgentSite) -> None:
     assert (site.told().power, site.told().fault) == (RUNNING, "")
 
 
-def test_agent_removes_nothing_while_the_api_is_unreachable(site: AgentSite) -> None:
+def test_agent_removes_nothing_while_the_api_is_unreachable(site: AgentHarness) -> None:
     """Guests keep running during the outage and are reported afterwards."""
     server = running(site)
     site.line.lost = {"GET", "POST"}
@@ -79,7 +79,7 @@ def test_agent_removes_nothing_while_the_api_is_unreachable(site: AgentSite) -> 
     assert site.told().power == RUNNING
 
 
-def test_guest_ignoring_shutdown_is_powered_off(site: AgentSite) -> None:
+def test_guest_ignoring_shutdown_is_powered_off(site: AgentHarness) -> None:
     """The power-off happens after the shutdown timeout."""
     site.images.change(IMAGE, properties={"os_shutdown_timeout": "5"})
     server = running(site)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from core.api.body import DEPTH_MAX, decoded
+from core.api.body import DEPTH_MAX, decode_json
 
 
 def nested(depth: int) -> bytes:
@@ -14,15 +14,15 @@ def nested(depth: int) -> bytes:
 
 def test_body_nesting_depth_is_limited() -> None:
     """A value that this decoder barely accepts might be unreadable elsewhere once it is stored."""
-    assert decoded(nested(DEPTH_MAX))
-    assert decoded(b'["' + b"[" * 1000 + b'"]') == ["[" * 1000]
+    assert decode_json(nested(DEPTH_MAX))
+    assert decode_json(b'["' + b"[" * 1000 + b'"]') == ["[" * 1000]
     for raw in (nested(DEPTH_MAX + 2), nested(900), nested(100_000)):
         with pytest.raises(ValueError, match=r"deep|no JSON"):
-            decoded(raw)
+            decode_json(raw)
 
 
 def test_invalid_json_is_rejected() -> None:
     """The inputs include lone surrogates, infinite numbers and other encodings."""
     for raw in (b"", b"NaN", b"1e999", b'"\\ud800"', b'"\xff"', b"{", b'{"a":1}x'):
         with pytest.raises(ValueError, match="no JSON"):
-            decoded(raw)
+            decode_json(raw)

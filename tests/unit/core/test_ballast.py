@@ -47,7 +47,7 @@ def test_device_can_log_deletions_on_a_completely_full_disk(tmp_path: Path) -> N
     async def work(root: Path) -> None:
         disk = RealDisk(root)
         file = disk.open_append("1")
-        assert disk.set_aside() == reserved_space.BYTES
+        assert disk.reserve_space() == reserved_space.BYTES
         fill(root)
         with pytest.raises(OSError, match="space"):
             await file.append_synced([bytes(4 * MIB)])

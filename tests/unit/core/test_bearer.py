@@ -13,14 +13,14 @@ from core.auth.token import (
     RECEIPT_PREFIX,
     TOKEN_CHARS_MAX,
     audit_text,
+    decrypt_identity,
+    encrypt_identity,
     key_of,
-    seal,
-    unseal,
 )
 from core.errors import Refused
 
 KEY, OTHER = key_of(b"k" * 32), key_of(b"o" * 32)
-KEYS = {KEY.print: KEY}
+KEYS = {KEY.fingerprint: KEY}
 NONCE = b"n" * 12
 HEX = st.binary(min_size=16, max_size=16).map(bytes.hex)
 NAME = st.text(max_size=20)
@@ -63,18 +63,18 @@ def identities(draw):
 @given(identity=identities())
 def test_token_round_trips_the_identity(identity):
     """The test covers every attribute that tokens carry."""
-    assert unseal(KEYS, seal(KEY, NONCE, identity)) == identity
+    assert decrypt_identity(KEYS, encrypt_identity(KEY, NONCE, identity)) == identity
 
 
 @given(identity=identities(), at=st.integers(0, 10_000), letter=st.characters(codec="ascii"))
 def test_modified_token_is_rejected(identity, at, letter):
     """The test changes any single character at any position."""
-    token = seal(KEY, NONCE, identity)
+    token = encrypt_identity(KEY, NONCE, identity)
     at %= len(token)
     changed = token[:at] + letter + token[at + 1 :]
     if changed != token:
         with pytest.raises(Refused):
-            unseal(KEYS, changed)
+            decrypt_identity(KEYS, changed)
 
 
 @given(
@@ -83,19 +83,23 @@ def test_modified_token_is_rejected(identity, at, letter):
 def test_arbitrary_text_is_rejected(junk):
     """Invalid input raises Refused and never another error."""
     with pytest.raises(Refused):
-        unseal(KEYS, junk)
+        decrypt_identity(KEYS, junk)
 
 
 def test_token_types_and_keys_are_not_interchangeable():
     """A receipt is not accepted as a token, and neither is another installation's token."""
     identity = Identity(user_id="u")
-    receipt = seal(KEY, NONCE, identity, RECEIPT_PREFIX)
-    for bad in (receipt, PREFIX + receipt[len(RECEIPT_PREFIX) :], seal(OTHER, NONCE, identity)):
+    receipt = encrypt_identity(KEY, NONCE, identity, RECEIPT_PREFIX)
+    for bad in (
+        receipt,
+        PREFIX + receipt[len(RECEIPT_PREFIX) :],
+        encrypt_identity(OTHER, NONCE, identity),
+    ):
         with pytest.raises(Refused):
-            unseal(KEYS, bad)
-    assert unseal(KEYS, receipt, RECEIPT_PREFIX) == identity
+            decrypt_identity(KEYS, bad)
+    assert decrypt_identity(KEYS, receipt, RECEIPT_PREFIX) == identity
     with pytest.raises(Refused, match="not a token"):
-        unseal(KEYS, PREFIX + "A" * TOKEN_CHARS_MAX)
+        decrypt_identity(KEYS, PREFIX + "A" * TOKEN_CHARS_MAX)
 
 
 def test_typical_token_fits_easily_in_a_header():
@@ -114,4 +118,4 @@ def test_typical_token_fits_easily_in_a_header():
         expires_us=1_800_003_600_000_000,
         audit_ids=(audit_text(b"a" * 16), audit_text(b"b" * 16)),
     )
-    assert len(seal(KEY, NONCE, identity)) < 330
+    assert len(encrypt_identity(KEY, NONCE, identity)) < 330

@@ -17,7 +17,7 @@ from core.sql.database import SERVER_US, Changes, Connection, Database, changed
 from core.sql.schema_upgrade import migrate
 from sim.block.crash import in_virtual_time
 from sim.env import SimEnv
-from tests.support.databases import opened
+from tests.support.databases import open_database
 from tests.support.postgres import PostgresServer
 
 METADATA = sa.MetaData()
@@ -25,7 +25,7 @@ PAIRS = sa.Table("pairs", METADATA, sa.Column("id", sa.String(8), primary_key=Tr
 
 
 async def with_table(directory: Path) -> Database:
-    database = opened(directory)
+    database = open_database(directory)
     async with database.write() as db:
         await db.run_sync(METADATA.create_all)
     return database
@@ -54,7 +54,7 @@ def test_waiting_for_another_writer_does_not_block_the_loop(tmp_path: Path) -> N
 
     async def work() -> None:
         first = await with_table(tmp_path)
-        other = opened(tmp_path)
+        other = open_database(tmp_path)
         async with first.write() as db:
             waiting = asyncio.create_task(add_pair(other, 1))
             await asyncio.sleep(0.05)
@@ -222,7 +222,7 @@ def test_task_outliving_a_transaction_gets_its_own_transaction(tmp_path: Path) -
 
     async def work() -> None:
         database = await with_table(tmp_path)
-        async with database.together() as db:
+        async with database.shared_transaction() as db:
             late = asyncio.create_task(add_pair(database, 2))
             await add_pair(database, 1)
             assert await rows.count(db, PAIRS) == 2
@@ -263,7 +263,7 @@ def test_full_disk_in_an_accounting_hook_fails_the_write(tmp_path: Path) -> None
 
     async def work() -> None:
         database = await with_table(tmp_path)
-        database.accounts.append(fill)
+        database.accounting_hooks.append(fill)
         with pytest.raises(Unavailable):
             await add_with_change(database)
         assert await count(database) == 0
@@ -275,7 +275,7 @@ def test_full_disk_in_an_accounting_hook_fails_the_write(tmp_path: Path) -> None
 def test_failing_accounting_hook_does_not_fail_the_write(tmp_path: Path) -> None:
     async def work() -> None:
         database = await with_table(tmp_path)
-        database.accounts.append(fail)
+        database.accounting_hooks.append(fail)
         await add_with_change(database)
         assert await count(database) == 1
         await database.close()
@@ -328,7 +328,7 @@ def test_nan_is_rejected_in_json_columns(tmp_path: Path) -> None:
     values = sa.Table("held", sa.MetaData(), sa.Column("value", sa.JSON))
 
     async def work() -> None:
-        database = opened(tmp_path)
+        database = open_database(tmp_path)
         async with database.write() as db:
             await db.run_sync(values.create)
             with pytest.raises(sa.exc.StatementError):

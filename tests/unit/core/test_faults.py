@@ -22,10 +22,10 @@ def test_disk_fault_is_matched_by_path_prefix(tmp_path: Path) -> None:
     """Other disks are unaffected."""
     faults = write_faults(tmp_path / "f", **{"/srv/d1/": FaultyDisk(full=True)})
     with pytest.raises(OSError, match="fault test") as caught:
-        faults.strike("/srv/d1/log/1.seg", writing=True)
+        faults.inject("/srv/d1/log/1.seg", writing=True)
     assert caught.value.errno == errno.ENOSPC
-    faults.strike("/srv/d1/log/1.seg", writing=False)
-    faults.strike("/srv/d2/log/1.seg", writing=True)
+    faults.inject("/srv/d1/log/1.seg", writing=False)
+    faults.inject("/srv/d2/log/1.seg", writing=True)
     assert faults.clock_skew_us() == 300_000_000
 
 
@@ -33,7 +33,7 @@ def test_broken_disk_also_fails_reads(tmp_path: Path) -> None:
     """The error is EIO."""
     faults = write_faults(tmp_path / "f", **{"/srv": FaultyDisk(broken=True)})
     with pytest.raises(OSError, match="fault test") as caught:
-        faults.strike("/srv/d1", writing=False)
+        faults.inject("/srv/d1", writing=False)
     assert caught.value.errno == errno.EIO
 
 

@@ -17,7 +17,7 @@ from core.errors import Refused
 from core.http.forwarded import TrustedProxies
 from core.http.server import Request, Response
 from core.http.server_certificate import ServerCertificate
-from core.http.tls_transport import PIECE_BYTES, SILENT_RECORDS_MAX, TlsTransport
+from core.http.tls_transport import EMPTY_RECORDS_MAX, PIECE_BYTES, TlsTransport
 from tests.support.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
 from tests.unit.core.test_http import read_answer, run
 
@@ -337,7 +337,7 @@ def test_tls_records_without_data_are_limited(files, protocols):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(b"".join(crumbs))
             first_byte = await reader.read(1)
-            assert first_byte == (b"\x16" if len(crumbs) < SILENT_RECORDS_MAX else b"")
+            assert first_byte == (b"\x16" if len(crumbs) < EMPTY_RECORDS_MAX else b"")
             writer.close()
 
     run(work())

@@ -20,7 +20,7 @@ from core.sql import rows, sqlite
 from core.sql.columns import id_column, text_column
 from core.sql.database import Connection, Database
 from core.sql.rows import Row
-from tests.support.databases import MovableDatabase, opened
+from tests.support.databases import FakeClockDatabase, open_database
 from tests.support.identity_harness import FakeClockEnv
 
 METADATA = sa.MetaData()
@@ -50,7 +50,7 @@ class Cloud:
     """Two processes on one database. Each job's first attempt pauses until `go` is set."""
 
     def __init__(self, directory: Path) -> None:
-        self.database = opened(directory)
+        self.database = open_database(directory)
         self.env = FakeClockEnv()
         self.go = asyncio.Event()
         self.begun: list[int] = []
@@ -138,7 +138,7 @@ def test_starting_node_takes_over_only_its_own_jobs(tmp_path: Path) -> None:
     async def work(cloud: Cloud) -> None:
         first = asyncio.create_task(cloud.worker("n-1").run_until_idle())
         await cloud.until_begun()
-        await cloud.worker("n_1").take_over()
+        await cloud.worker("n_1").release_stale()
         await cloud.worker("n_1").run_until_idle()
         assert cloud.begun == [1]
         cloud.go.set()
@@ -161,7 +161,7 @@ def test_downtime_does_not_count_against_a_jobs_deadline(tmp_path: Path) -> None
         await asyncio.gather(first, return_exceptions=True)
         cloud.env.advance(3600)
         again = cloud.worker("node1")
-        await again.take_over()
+        await again.release_stale()
         await again.run_until_idle()
         assert await cloud.state() == "made by 2"
         assert cloud.failures == []
@@ -220,10 +220,10 @@ def test_worker_survives_a_database_outage(tmp_path: Path) -> None:
             return await sqlite.connect(url)
 
         await cloud.database.close()
-        cloud.database = MovableDatabase(cloud.database.url, connect)
+        cloud.database = FakeClockDatabase(cloud.database.url, connect)
         host = Host(cloud.env, cloud.database, "node1", asyncio.Event())
         worker = Worker(host, QUEUE, {"make": JobHandler(cloud.make, cloud.on_failure)})
-        working = asyncio.create_task(worker.run_for_ever())
+        working = asyncio.create_task(worker.run_forever())
         await cloud.until_begun()
         away = True
         await cloud.database.engine.dispose()

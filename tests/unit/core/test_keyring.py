@@ -11,7 +11,7 @@ from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.keyring import Keyring
 from core.auth.revocation import AUDIT, Revocation, RevocationList
-from core.auth.token import seal
+from core.auth.token import encrypt_identity
 from core.errors import Corrupt, Refused
 from core.real import RealEnv
 
@@ -32,7 +32,7 @@ def token_of(ring: Keyring, audit: str = "AAAAAAAAAAAAAAAAAAAAAA") -> str:
     identity = Identity(
         user_id="u", issued_us=now_us, expires_us=now_us + 10**9, audit_ids=(audit,)
     )
-    return seal(ring.primary, ENV.random_bytes(12), identity)
+    return encrypt_identity(ring.primary, ENV.random_bytes(12), identity)
 
 
 def test_tokens_survive_rotations_until_their_key_is_removed(ring: Keyring) -> None:
@@ -51,7 +51,7 @@ def test_tokens_survive_rotations_until_their_key_is_removed(ring: Keyring) -> N
     ring.reload_if_changed()
     with pytest.raises(Refused):
         verifier.verify(first)
-    assert sorted(keyring.numbered(ring.directory)) == [0, 3, 4, 5]
+    assert sorted(keyring.key_paths(ring.directory)) == [0, 3, 4, 5]
 
 
 def test_staged_key_is_distributed_before_it_encrypts(ring: Keyring) -> None:
@@ -61,7 +61,7 @@ def test_staged_key_is_distributed_before_it_encrypts(ring: Keyring) -> None:
     keyring.rotate(ring.directory, ENV)
     ring.load()
     verifier = Authenticator(ENV, service, RevocationList())
-    verifier._looked_us = ENV.wall_us()  # Prevent a reload.
+    verifier._reloaded_us = ENV.wall_us()  # Prevent a reload.
     assert verifier.verify(token_of(ring)).user_id == "u"
 
 
@@ -75,7 +75,7 @@ def test_exposed_or_invalid_keys_prevent_startup(ring: Keyring) -> None:
     path.write_text("short")
     with pytest.raises(Corrupt):
         ring.load()
-    for key_path in keyring.numbered(ring.directory).values():
+    for key_path in keyring.key_paths(ring.directory).values():
         key_path.unlink()
     with pytest.raises(Corrupt, match="no token keys"):
         ring.load()
@@ -83,9 +83,11 @@ def test_exposed_or_invalid_keys_prevent_startup(ring: Keyring) -> None:
 
 def test_creating_keys_is_idempotent(ring: Keyring) -> None:
     """A restart never replaces existing keys."""
-    before = {number: path.read_text() for number, path in keyring.numbered(ring.directory).items()}
+    before = {
+        number: path.read_text() for number, path in keyring.key_paths(ring.directory).items()
+    }
     keyring.create(ring.directory, ENV)
-    after = {number: path.read_text() for number, path in keyring.numbered(ring.directory).items()}
+    after = {number: path.read_text() for number, path in keyring.key_paths(ring.directory).items()}
     assert before == after
     assert before[0] != before[1]
 
@@ -101,7 +103,7 @@ def test_revocation_and_expiry_apply_to_cached_tokens(ring: Keyring) -> None:
         verifier.verify(token)
     assert caught.value.code == "RevokedToken"
     assert ring.primary is not None
-    over = seal(ring.primary, ENV.random_bytes(12), Identity(user_id="u", expires_us=1))
+    over = encrypt_identity(ring.primary, ENV.random_bytes(12), Identity(user_id="u", expires_us=1))
     for _ in range(2):
         with pytest.raises(Refused) as caught:
             verifier.verify(over)

@@ -37,7 +37,7 @@ def test_calls_of_any_size_are_answered() -> None:
         assert await client.wait_up(5)
         for size in (0, 1, 16_383, 65_536, 131_072, limits.FRAME_BYTES_MAX):
             body = bytes(size)
-            reply = await client.ask(7, 3, b"head", body)
+            reply = await client.request(7, 3, b"head", body)
             assert (reply.status, reply.head, bytes(reply.body)) == (0, b"head", body)
         client.close()
 
@@ -58,7 +58,7 @@ def test_pipelined_calls_each_get_their_own_answer() -> None:
         await serve(world, backwards)
         client = Link(world.env(), ADDRESS, KEY)
         assert await client.wait_up(5)
-        answers = await asyncio.gather(*(client.ask(1, 0, b"%d" % n) for n in range(50)))
+        answers = await asyncio.gather(*(client.request(1, 0, b"%d" % n) for n in range(50)))
         return [reply.head for reply in answers]
 
     assert run(work) == [b"%d" % n for n in range(50)]
@@ -71,7 +71,7 @@ def test_lost_connection_fails_all_calls_and_reconnects() -> None:
         server = await serve(world, lambda *_: None)
         client = Link(world.env(), ADDRESS, KEY)
         assert await client.wait_up(5)
-        calls = [asyncio.ensure_future(client.ask(1, 0, b"")) for _ in range(10)]
+        calls = [asyncio.ensure_future(client.request(1, 0, b"")) for _ in range(10)]
         await asyncio.sleep(0.1)
         for connection in list(server.connections):
             connection.abort()
@@ -102,12 +102,12 @@ def test_a_dead_peer_is_reported_without_waiting() -> None:
     async def work(world: World) -> float:
         client = Link(world.env(), ADDRESS, KEY)
         began = world.loop.now
-        assert (await client.ask(1, 0, b"")).status == LOST
+        assert (await client.request(1, 0, b"")).status == LOST
         assert world.loop.now == began
         await asyncio.sleep(30)
         await serve(world)
         assert await client.wait_up(2)
-        return (await client.ask(1, 0, b"")).status
+        return (await client.request(1, 0, b"")).status
 
     assert run(work) == 0
 
@@ -222,9 +222,9 @@ def test_cancelled_call_leaves_no_pending_entry() -> None:
         client = Link(world.env(), ADDRESS, KEY)
         assert await client.wait_up(5)
         number = client.call(1, 0, b"", b"", lambda _: None)
-        client.forget(number)
+        client.abandon(number)
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(client.ask(1, 0, b""), 1)
+            await asyncio.wait_for(client.request(1, 0, b""), 1)
         assert client._pending == {}
 
     run(work)
@@ -243,18 +243,18 @@ def test_one_way_calls_are_sent_with_the_next_call_or_after_a_delay() -> None:
 
         await serve(world, hear)
         client = Link(world.env(), ADDRESS, KEY)
-        client.tell(1, 0, b"lost", b"")
+        client.notify(1, 0, b"lost", b"")
         assert await client.wait_up(5)
-        client.tell(1, 0, b"told", b"x")
-        client.tell(1, 0, b"too", b"y")
-        await client.ask(1, 0, b"asked")
+        client.notify(1, 0, b"told", b"x")
+        client.notify(1, 0, b"too", b"y")
+        await client.request(1, 0, b"asked")
         assert [head for head, _ in received] == [b"told", b"too", b"asked"]
         began = loop.time()
-        client.tell(1, 0, b"alone", b"")
+        client.notify(1, 0, b"alone", b"")
         await asyncio.sleep(1)
         head, at = received[-1]
         assert head == b"alone"
-        assert at - began >= frame_protocol.UNHURRIED_S
+        assert at - began >= frame_protocol.DEFERRED_SEND_S
         client.close()
 
     run(work)
@@ -272,7 +272,7 @@ def test_unix_socket_works_in_a_deep_directory(tmp_path) -> None:
         await server.listen(address)
         client = Link(env, address, KEY)
         assert await client.wait_up(5)
-        status = (await client.ask(1, 0, b"x")).status
+        status = (await client.request(1, 0, b"x")).status
         client.close()
         server.close()
         return status

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from core.runtime.malloc_tuning import LOOK_S, trim_heap_when_idle
+from core.runtime.malloc_tuning import POLL_PERIOD_S, trim_heap_when_idle
 from tests.support.virtual_time import World, run
 
 PAGE_BYTES = 4096
@@ -25,7 +25,7 @@ def test_free_memory_below_a_live_block_is_released() -> None:
         blocks.clear()
         before = resident_bytes()
         giving = world.loop.create_task(trim_heap_when_idle())
-        await asyncio.sleep(3 * LOOK_S)
+        await asyncio.sleep(3 * POLL_PERIOD_S)
         giving.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await giving

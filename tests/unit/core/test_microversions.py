@@ -29,7 +29,7 @@ def test_header_selects_the_version(header, version) -> None:
 
     Entries for other services are ignored.
     """
-    assert VOLUME.chosen(header) == version
+    assert VOLUME.negotiate(header) == version
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ def test_header_selects_the_version(header, version) -> None:
 def test_invalid_or_unsupported_version_is_rejected(header, status) -> None:
     """A malformed version gets 400, and an unsupported one gets 406."""
     with pytest.raises(Fault) as refused:
-        VOLUME.chosen(header)
+        VOLUME.negotiate(header)
     assert refused.value.status == status
 
 
@@ -48,7 +48,7 @@ def test_any_header_yields_a_version_or_a_fault(header) -> None:
     status = 0
     version = VOLUME.lowest
     try:
-        version = VOLUME.chosen(header)
+        version = VOLUME.negotiate(header)
     except Fault as fault:
         status = fault.status
     assert status in {0, 400, 406}

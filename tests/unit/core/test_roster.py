@@ -47,7 +47,7 @@ def test_removed_node_name_cannot_be_reused() -> None:
 
 def test_names_and_addresses_must_be_unique() -> None:
     """Two nodes with one name would share a failure domain and a certificate."""
-    with pytest.raises(Conflict, match="a node n2 already"):
+    with pytest.raises(Conflict, match="node n2 already exists"):
         LIST.with_member(Member("n2", "tls:h:1", 1, 1))
     with pytest.raises(Conflict, match="another node listens"):
         LIST.with_member(Member("n3", "tls:10.0.0.2:7100", 1, 1))

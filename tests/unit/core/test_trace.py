@@ -67,15 +67,15 @@ def test_slow_request_logs_the_calls_it_waited_for(
         link = await disk(world)
 
         async def inner(_: Request) -> Response:
-            await link.ask(2, 4, b"")
+            await link.request(2, 4, b"")
             return Response(200)
 
         async def outer(_: Request) -> Response:
             asyncio.get_running_loop().call_later(1, link.close)
             link.call(SILENT, 5, b"", b"", lambda _: None)
-            return await recorder.answer("volume", inner, request("/inner"))
+            return await recorder.handle("volume", inner, request("/inner"))
 
-        await recorder.answer("compute", outer, request("/outer"))
+        await recorder.handle("compute", outer, request("/outer"))
         assert TRACE.get() is None
 
     access, outer, trace = lines_of(work, capfdbinary)
@@ -97,11 +97,11 @@ def test_long_poll_is_not_counted_as_slow(capfdbinary: pytest.CaptureFixture[byt
         link = await disk(world)
 
         async def poll(_: Request) -> Response:
-            await link.ask(0, 1, b"")
+            await link.request(0, 1, b"")
             await Notifier().wait(20)
             return Response(200)
 
-        await recorder.answer("compute", poll, request("/poll"))
+        await recorder.handle("compute", poll, request("/poll"))
 
     [access] = lines_of(work, capfdbinary)
     assert access[1] == "req-/poll"

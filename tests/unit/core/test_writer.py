@@ -24,7 +24,7 @@ def test_idle_fast_disk_is_written_from_the_event_loop(monkeypatch: pytest.Monke
         writer = Writer()
         assert writer.run_now(work)
         await writer.submit(work)
-        monkeypatch.setattr(disk_writer, "SWIFT_S", 0.0)
+        monkeypatch.setattr(disk_writer, "FAST_WRITE_S", 0.0)
         assert not writer.run_now(work)
 
     asyncio.run(both())
@@ -60,5 +60,6 @@ def test_partial_writes_are_completed(tmp_path: Path) -> None:
         assert file.read() == bytes(5) + b"".join(buffers)
     for written in range(6):
         assert (
-            b"".join(disk_writer._after([b"", b"ab", b"", b"cdef"], written)) == b"abcdef"[written:]
+            b"".join(disk_writer._remaining_buffers([b"", b"ab", b"", b"cdef"], written))
+            == b"abcdef"[written:]
         )

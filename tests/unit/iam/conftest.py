@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.databases import USUAL
-from tests.support.iam_harness import IamSite
+from tests.support.databases import DEFAULT_BACKENDS
+from tests.support.iam_harness import IamHarness
 from tests.unit.authd.conftest import address
 
 
-@pytest.fixture(params=USUAL)
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IamSite]:
-    running = IamSite(tmp_path, address(request))
+@pytest.fixture(params=DEFAULT_BACKENDS)
+def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IamHarness]:
+    running = IamHarness(tmp_path, address(request))
     yield running
     running.close()

@@ -25,6 +25,6 @@ def test_the_page_lists_every_action(service: Service) -> None:
         if name != "action"
     }
     assert documented == {
-        name: (operation.parameters, operation.changes)
+        name: (operation.parameters, operation.writes)
         for name, operation in service.operations.items()
     }

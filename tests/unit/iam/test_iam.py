@@ -9,7 +9,7 @@ from urllib.parse import unquote
 import pytest
 
 from authd.credential.access_keys import get_key_holder, get_signer
-from tests.support.iam_harness import IamSite, Key, document_of
+from tests.support.iam_harness import IamHarness, Key, document_of
 
 READ = document_of(Action="s3:GetObject")
 
@@ -19,13 +19,13 @@ def code(response: dict[str, Any]) -> str:
     return str(response.get("Error", {}).get("Code", ""))
 
 
-def rights(site: IamSite, key: Key) -> Any:
+def rights(site: IamHarness, key: Key) -> Any:
     """Return the policy documents that apply to a key, or None if the key is invalid."""
     key_holder = site.run(get_key_holder(site.authority, key.access, key.token or ""))
     return None if key_holder is None else key_holder.policies
 
 
-def test_user_has_inline_attached_and_group_policies(site: IamSite) -> None:
+def test_user_has_inline_attached_and_group_policies(site: IamHarness) -> None:
     """Attached policies apply in their default version. Each policy applies until it is removed."""
     key = site.user("ann", Action="s3:ListBucket")
     policy = site.aws("CreatePolicy", PolicyName="read", PolicyDocument=READ)["Policy"]
@@ -51,7 +51,7 @@ def test_user_has_inline_attached_and_group_policies(site: IamSite) -> None:
     assert rights(site, key) == ((new,),)
 
 
-def test_iam_users_have_no_rights_in_other_services(site: IamSite) -> None:
+def test_iam_users_have_no_rights_in_other_services(site: IamHarness) -> None:
     """Services that require roles do not recognise IAM users, and they cannot manage IAM."""
     key = site.user("eve", Action="*")
     assert site.run(get_signer(site.authority, key.access)) is None
@@ -68,7 +68,7 @@ def test_iam_users_have_no_rights_in_other_services(site: IamSite) -> None:
         assert code(site.aws(action, key, **parameters)) == "AccessDenied"
 
 
-def test_project_members_cannot_create_users(site: IamSite) -> None:
+def test_project_members_cannot_create_users(site: IamHarness) -> None:
     """IAM resources outlive the key that created them, so creation needs a manager.
 
     Any caller may query its own identity.
@@ -84,7 +84,7 @@ def test_project_members_cannot_create_users(site: IamSite) -> None:
     assert site.aws("ListUsers", key)["Users"] == []
 
 
-def test_access_key_can_be_deactivated_and_deleted(site: IamSite) -> None:
+def test_access_key_can_be_deactivated_and_deleted(site: IamHarness) -> None:
     """An inactive key cannot sign, and a user has at most two keys."""
     key = site.user("kim", Action="*")
     change = {"UserName": "kim", "AccessKeyId": key.access}
@@ -138,7 +138,7 @@ def test_access_key_can_be_deactivated_and_deleted(site: IamSite) -> None:
     ],
 )  # fmt: skip
 def test_error_codes_match_aws(
-    site: IamSite, action: str, given: dict[str, Any], expected: str
+    site: IamHarness, action: str, given: dict[str, Any], expected: str
 ) -> None:
     """The cases cover duplicates, missing entities, conflicts, limits and invalid input.
 
@@ -148,7 +148,7 @@ def test_error_codes_match_aws(
     assert code(site.aws(action, **given)) == expected
 
 
-def test_policies_too_expensive_in_combination_are_rejected(site: IamSite) -> None:
+def test_policies_too_expensive_in_combination_are_rejected(site: IamHarness) -> None:
     """The check runs when a policy is added, and a rejected request changes nothing."""
     site.user("ann")
     for name, count, expected in (("a", 15, ""), ("b", 15, "LimitExceeded"), ("c", 5, "")):
@@ -160,7 +160,7 @@ def test_policies_too_expensive_in_combination_are_rejected(site: IamSite) -> No
     assert site.aws("ListUserPolicies", UserName="ann")["PolicyNames"] == ["a", "c"]
 
 
-def test_lists_are_paginated(site: IamSite) -> None:
+def test_lists_are_paginated(site: IamHarness) -> None:
     """Each page has the marker of the next, and no user is repeated or omitted."""
     names = [f"u{number}" for number in range(5)]
     for name in names:
@@ -176,19 +176,19 @@ def test_lists_are_paginated(site: IamSite) -> None:
     assert len(site.aws("ListUsers", PathPrefix="/few/")["Users"]) == 2
 
 
-def test_key_actions_without_a_user_name_point_to_ec2_credentials(site: IamSite) -> None:
+def test_key_actions_without_a_user_name_point_to_ec2_credentials(site: IamHarness) -> None:
     """On AWS these act on the caller's keys, which here are not IAM keys."""
     for action in ("CreateAccessKey", "ListAccessKeys"):
         assert "openstack ec2 credentials" in site.aws(action)["Error"]["Message"]
 
 
-def test_trust_policy_with_an_unknown_principal_is_rejected(site: IamSite) -> None:
+def test_trust_policy_with_an_unknown_principal_is_rejected(site: IamHarness) -> None:
     trust = document_of(Principal={"AWS": "arn:aws:iam::1:user/samm"}, Action="sts:AssumeRole")
     response = site.aws("CreateRole", RoleName="nobody", AssumeRolePolicyDocument=trust)
     assert code(response) == "MalformedPolicyDocument"
 
 
-def test_accounts_are_isolated(site: IamSite) -> None:
+def test_accounts_are_isolated(site: IamHarness) -> None:
     """A manager sees nothing of another project and may reuse its names."""
     site.user("ann")
     policy = site.aws("CreatePolicy", PolicyName="read", PolicyDocument=READ)["Policy"]["Arn"]
@@ -200,7 +200,7 @@ def test_accounts_are_isolated(site: IamSite) -> None:
     assert code(site.aws("AttachUserPolicy", other, **parameters)) == "NoSuchEntity"
 
 
-def manager(site: IamSite, name: str) -> Key:
+def manager(site: IamHarness, name: str) -> Key:
     """Create a project with a manager and return the manager's key."""
     project, user = site.make("project", name=name)["id"], site.make("user", name=name)["id"]
     roles = {role["name"]: role["id"] for role in site.admin("GET", "/v3/roles").body["roles"]}
@@ -210,7 +210,7 @@ def manager(site: IamSite, name: str) -> Key:
     return Key(credential["access"], credential["secret"])
 
 
-def test_deleting_a_project_deletes_its_users(site: IamSite) -> None:
+def test_deleting_a_project_deletes_its_users(site: IamHarness) -> None:
     """The users' keys also stop working."""
     other = manager(site, "gone")
     key = site.user("ann", key=other, Action="*")
@@ -220,7 +220,7 @@ def test_deleting_a_project_deletes_its_users(site: IamSite) -> None:
     assert code(site.aws("GetCallerIdentity", key)) == "InvalidClientTokenId"
 
 
-def test_terraform_provider_requests_succeed(site: IamSite) -> None:
+def test_terraform_provider_requests_succeed(site: IamHarness) -> None:
     """The test runs the lifecycle requests for users, keys, policies, groups and roles."""
     site.aws("CreateUser", UserName="ci", Tags=[{"Key": "team", "Value": "a"}])
     site.aws("TagUser", UserName="ci", Tags=[{"Key": "more", "Value": "b"}])

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from core.errors import Unavailable
-from tests.support.iam_harness import IamSite, Key
+from tests.support.iam_harness import IamHarness, Key
 from tests.unit.authd.test_followers import WITHIN_S, Line, following
 from tests.unit.iam.test_sessions import key_of, role
 
 
 @pytest.fixture
-def line(site: IamSite) -> Iterator[Line]:
+def line(site: IamHarness) -> Iterator[Line]:
     """A service link that follows the harness's identity service."""
     stack = contextlib.AsyncExitStack()
     yield site.run(stack.enter_async_context(following(site)))
@@ -34,7 +34,7 @@ def until(line: Line, key: Key, holds: Callable[[Any], bool]) -> None:
     line.site.run(poll())
 
 
-def test_policy_change_applies_immediately(site: IamSite, line: Line) -> None:
+def test_policy_change_applies_immediately(site: IamHarness, line: Line) -> None:
     """It applies to the user's key and to sessions derived from it, and ends none of them."""
     ann = site.user("ann", Action="s3:GetObject")
     session = key_of(site.aws("GetSessionToken", ann))
@@ -45,7 +45,7 @@ def test_policy_change_applies_immediately(site: IamSite, line: Line) -> None:
         until(line, key, lambda key_holder: "ListBucket" in key_holder.policies[0][0])
 
 
-def test_policy_change_does_not_affect_keystone_users(site: IamSite, line: Line) -> None:
+def test_policy_change_does_not_affect_keystone_users(site: IamHarness, line: Line) -> None:
     """Their tokens stay valid, and their keys work even if the API process is down."""
     token = site.token("admin")
     until(line, site.root, lambda key_holder: key_holder is not None)
@@ -61,7 +61,7 @@ def test_policy_change_does_not_affect_keystone_users(site: IamSite, line: Line)
     site.run(line.serve())
 
 
-def test_role_session_ends_with_the_key_that_assumed_it(site: IamSite, line: Line) -> None:
+def test_role_session_ends_with_the_key_that_assumed_it(site: IamHarness, line: Line) -> None:
     """The session ends even though it represents the role and not the user."""
     ann = site.user("ann")
     arn = role(site, site.aws("GetCallerIdentity", ann)["Arn"])

@@ -12,8 +12,8 @@ from core.errors import Unavailable
 from core.http.server import Request
 from core.rpc.service_server import CALLER, request_of
 from core.rpc.service_wire import CallHead
-from proxy.iam_relay import ORIGIN, Origin, Relay, service_of
-from tests.support.iam_harness import HOST, IamSite
+from proxy.iam_relay import ORIGIN, IamRelay, Origin, service_of
+from tests.support.iam_harness import HOST, IamHarness
 
 BODY = b"Action=GetCallerIdentity&Version=2011-06-15"
 SCOPE = (
@@ -39,7 +39,7 @@ class Line:
     It records the headers that it forwards.
     """
 
-    def __init__(self, site: IamSite, *, up: bool = True) -> None:
+    def __init__(self, site: IamHarness, *, up: bool = True) -> None:
         self.site, self.up = site, up
         self.headers: dict[str, str] = {}
 
@@ -53,28 +53,28 @@ class Line:
         return Reply(response.status, dict(response.headers), response.body)
 
 
-def test_object_store_relays_requests_signed_for_iam(site: IamSite) -> None:
+def test_object_store_relays_requests_signed_for_iam(site: IamHarness) -> None:
     """The relay passes the client's host and address. No other requests are relayed."""
     line, signed = Line(site), AWSRequest("POST", "http://store.test/", {}, BODY)
     SigV4Auth(Credentials(*site.root), "sts", "us-east-1").add_auth(signed)
     headers = {name.lower(): str(value).encode() for name, value in signed.headers.items()}
     request = posted("/", BODY, **headers, x_ringstack_origin=b"https 10.0.0.1 evil /")
     assert service_of(request) == "sts"
-    response = site.run(Relay(line).handle(request))
+    response = site.run(IamRelay(line).handle(request))
     assert (response.status, b"<GetCallerIdentityResult>" in response.body) == (200, True)
     assert Origin.decoded(line.headers[ORIGIN]) == ("http", "192.0.2.7", "store.test", "/")
     assert service_of(posted(authorization=SCOPE % b"s3")) == ""
     assert service_of(posted("/bucket", authorization=SCOPE % b"iam")) == ""
 
 
-def test_relay_returns_an_aws_error_when_the_api_is_down(site: IamSite) -> None:
+def test_relay_returns_an_aws_error_when_the_api_is_down(site: IamHarness) -> None:
     """The error is one that clients retry."""
-    response = site.run(Relay(Line(site, up=False)).handle(posted(authorization=SCOPE % b"iam")))
+    response = site.run(IamRelay(Line(site, up=False)).handle(posted(authorization=SCOPE % b"iam")))
     assert response.status == 503
     assert b"<Code>ServiceUnavailable</Code>" in response.body
 
 
-def test_only_internal_callers_may_set_the_origin_header(site: IamSite) -> None:
+def test_only_internal_callers_may_set_the_origin_header(site: IamHarness) -> None:
     """The header is ignored from other callers, so a signature for another host fails."""
     sent: list[Request] = []
     handle = site.apis["sts"].handle

@@ -9,7 +9,7 @@ import pytest
 from authd.accounts import sessions
 from authd.credential.access_keys import get_key_holder
 from proxy.access.condition import KEYS
-from tests.support.iam_harness import IamSite, Key, document_of
+from tests.support.iam_harness import IamHarness, Key, document_of
 from tests.unit.iam.test_iam import code, manager
 
 
@@ -21,11 +21,11 @@ def key_of(response: dict[str, Any]) -> Key:
     )
 
 
-def holder(site: IamSite, key: Key) -> Any:
+def holder(site: IamHarness, key: Key) -> Any:
     return site.run(get_key_holder(site.authority, key.access, key.token or ""))
 
 
-def role(site: IamSite, trusted: str, key: Key | None = None, **more: Any) -> str:
+def role(site: IamHarness, trusted: str, key: Key | None = None, **more: Any) -> str:
     """Create a role with read access and return its ARN."""
     trust = document_of(Principal={"AWS": trusted}, Action="sts:AssumeRole")
     response = site.aws("CreateRole", key, RoleName="r", AssumeRolePolicyDocument=trust, **more)
@@ -34,7 +34,7 @@ def role(site: IamSite, trusted: str, key: Key | None = None, **more: Any) -> st
     return str(response["Role"]["Arn"])
 
 
-def test_session_ends_with_its_parent_key(site: IamSite) -> None:
+def test_session_ends_with_its_parent_key(site: IamHarness) -> None:
     """A session ends at its expiry time, or when the key that requested it is deleted."""
     parent = site.user("ann", Action="s3:*")
     site.env.advance(-880)  # Clients sign with the real clock.
@@ -50,19 +50,19 @@ def test_session_ends_with_its_parent_key(site: IamSite) -> None:
     assert holder(site, second) is None
 
 
-def test_session_cannot_create_anything_that_outlives_it(site: IamSite) -> None:
+def test_session_cannot_create_anything_that_outlives_it(site: IamHarness) -> None:
     """Regardless of its owner, it can create neither an equivalent session nor a user."""
     session = key_of(site.aws("GetSessionToken", DurationSeconds=900))
     assert code(site.aws("GetSessionToken", session)) == "AccessDenied"
     assert code(site.aws("CreateUser", session, UserName="x")) == "AccessDenied"
-    ends_us = holder(site, session).ends_us
+    ends_us = holder(site, session).expires_us
     arn = role(site, site.aws("GetCallerIdentity")["Account"])
     lent = key_of(site.aws("AssumeRole", session, RoleArn=arn, RoleSessionName="one"))
-    assert holder(site, lent).ends_us == ends_us
+    assert holder(site, lent).expires_us == ends_us
 
 
 @pytest.mark.parametrize("part", ["access", "secret", "token"])
-def test_session_token_works_only_with_its_own_key(site: IamSite, part: str) -> None:
+def test_session_token_works_only_with_its_own_key(site: IamHarness, part: str) -> None:
     """The access key, secret and token are bound to each other."""
     first, other = (key_of(site.aws("GetSessionToken")) for _ in range(2))
     mixed = first._replace(**{part: getattr(other, part)})
@@ -71,7 +71,7 @@ def test_session_token_works_only_with_its_own_key(site: IamSite, part: str) -> 
     assert sessions.decrypt_session(site.authority.vault, first.access, "x" * 9000) is None
 
 
-def test_cross_account_role_needs_trust_and_permission(site: IamSite) -> None:
+def test_cross_account_role_needs_trust_and_permission(site: IamHarness) -> None:
     """The role must trust the account, and that account's policy must allow its user."""
     other = manager(site, "other")
     arn = role(site, site.aws("GetCallerIdentity", other)["Account"])
@@ -88,7 +88,7 @@ def test_cross_account_role_needs_trust_and_permission(site: IamSite) -> None:
     assert code(site.aws("AssumeRole", bob, **assume_args)) == "AccessDenied"
 
 
-def test_role_trusts_a_user_and_not_the_user_name(site: IamSite) -> None:
+def test_role_trusts_a_user_and_not_the_user_name(site: IamHarness) -> None:
     """A new user with the name of a deleted user is a different principal."""
     account = site.aws("GetCallerIdentity")["Account"]
     assume_args = {"RoleSessionName": "one"}
@@ -100,7 +100,7 @@ def test_role_trusts_a_user_and_not_the_user_name(site: IamSite) -> None:
     assert code(site.aws("AssumeRole", site.user("ann"), **assume_args)) == "AccessDenied"
 
 
-def test_trust_policy_can_require_an_external_id(site: IamSite) -> None:
+def test_trust_policy_can_require_an_external_id(site: IamHarness) -> None:
     """An external ID prevents the confused deputy problem."""
     condition = {"StringEquals": {"sts:ExternalId": "agreed"}}
     account = site.aws("GetCallerIdentity")["Account"]
@@ -113,7 +113,7 @@ def test_trust_policy_can_require_an_external_id(site: IamSite) -> None:
     assert code(site.aws("AssumeRole", **{**assume_args, "RoleArn": arn + "x"})) == "AccessDenied"
 
 
-def test_session_policy_restricts_role_chaining(site: IamSite) -> None:
+def test_session_policy_restricts_role_chaining(site: IamHarness) -> None:
     """A session cannot assume a role unless its own policy allows it.
 
     This holds even if the other role trusts it.
@@ -130,14 +130,14 @@ def test_session_policy_restricts_role_chaining(site: IamSite) -> None:
         assert code(site.aws("AssumeRole", key_of(session), **assume_args)) == expected, policy
 
 
-def test_signature_for_another_service_is_rejected(site: IamSite) -> None:
+def test_signature_for_another_service_is_rejected(site: IamHarness) -> None:
     body = b"Action=GetCallerIdentity&Version=2011-06-15"
     for service in ("s3", "iam", "cloudformation"):
         response = site.read("GetCallerIdentity", site.send("sts", body, site.root, service))
         assert code(response) == "SignatureDoesNotMatch"
 
 
-def test_every_condition_key_of_a_trust_policy_has_a_value(site: IamSite) -> None:
+def test_every_condition_key_of_a_trust_policy_has_a_value(site: IamHarness) -> None:
     """AssumeRole has no value for the keys of S3, so a trust policy may not name them."""
     account = site.aws("GetCallerIdentity")["Account"]
     for number, key in enumerate(sorted(KEYS)):

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.databases import USUAL
+from tests.support.databases import DEFAULT_BACKENDS
 from tests.support.image_harness import ImageHarness
 
 
-@pytest.fixture(params=USUAL)
+@pytest.fixture(params=DEFAULT_BACKENDS)
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ImageHarness]:
     """An image service with empty tables, run on SQLite and on PostgreSQL."""
     url = ""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from imaged.formats.detect import bootable, detect, rejection_reason
+from imaged.formats.detect import boot_source_format, detect, rejection_reason
 from imaged.formats.finding import Finding, run
 from tests.support import disk_images as made
 
@@ -89,7 +89,7 @@ def detect_bytes(data: bytes) -> Finding:
     return run(detect(len(data)), data)
 
 
-@pytest.mark.parametrize("disk_format", sorted(made.MADE))
+@pytest.mark.parametrize("disk_format", sorted(made.QEMU_FORMATS))
 def test_real_files_are_detected(disk_format: str, tmp_path: Path) -> None:
     """Files from qemu-img are accepted, and their virtual size is reported."""
     data = made.converted_image(tmp_path, disk_format)
@@ -170,7 +170,9 @@ def test_content_must_match_the_declared_format(
 
 def test_formats_that_volumes_can_be_created_from() -> None:
     """Raw and ISO are used directly, and five other formats after conversion."""
-    assert bootable("raw", "bare") == bootable("iso", "bare") == "raw"
-    assert {bootable(kind, "bare") for kind in made.MADE} == set(made.MADE)
-    assert bootable("vmdk", "ova") is None
-    assert bootable("luks", "bare") is None
+    assert boot_source_format("raw", "bare") == boot_source_format("iso", "bare") == "raw"
+    assert {boot_source_format(kind, "bare") for kind in made.QEMU_FORMATS} == set(
+        made.QEMU_FORMATS
+    )
+    assert boot_source_format("vmdk", "ova") is None
+    assert boot_source_format("luks", "bare") is None

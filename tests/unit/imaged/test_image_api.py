@@ -210,10 +210,10 @@ def test_fill_jobs_do_not_wait_for_hash_jobs(site: ImageHarness) -> None:
 
     async def begin(api: ImageAPI, db: Connection) -> list[str]:
         for number in range(20):
-            hashing = job_queue.job(site.library, job_queue.HASH, f"{number}", owner)
+            hashing = job_queue.create_job(site.library, job_queue.HASH, f"{number}", owner)
             await job_queue.add(db, site.library, hashing)
         await api.fill(db, image, source)
         claimed = await job_queue.JOBS.claim(db, "node/me", site.library.now_us(), CONCURRENT_JOBS)
         return [row["kind"] for row in claimed]
 
-    assert job_queue.ADOPT in writing(site, begin)
+    assert job_queue.CLONE in writing(site, begin)

@@ -252,7 +252,7 @@ def test_invalid_task_is_rejected(site: ImageHarness, body: object) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("disk_format", sorted(made.MADE))
+@pytest.mark.parametrize("disk_format", sorted(made.QEMU_FORMATS))
 def test_imported_disk_is_converted_to_the_boot_format(
     site: ImageHarness, web: WebServer, tmp_path: Path, disk_format: str
 ) -> None:

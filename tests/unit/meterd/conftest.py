@@ -10,21 +10,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.databases import USUAL
-from tests.support.gnocchi_harness import GnocchiSite
-from tests.support.telemetry_harness import MeterSite
+from tests.support.databases import DEFAULT_BACKENDS
+from tests.support.gnocchi_harness import GnocchiHarness
+from tests.support.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 
 
 @pytest.fixture(scope="session")
-def shared_meters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
-    harness = MeterSite(tmp_path_factory.mktemp("meters"))
+def shared_meters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
+    harness = TelemetryHarness(tmp_path_factory.mktemp("meters"))
     yield harness
     harness.close()
 
 
 @pytest.fixture
-def site(shared_meters: MeterSite) -> Iterator[MeterSite]:
+def site(shared_meters: TelemetryHarness) -> Iterator[TelemetryHarness]:
     for host in shared_meters.agents:  # The previous test may have advanced the clock.
         shared_meters.report(host)
     yield shared_meters
@@ -32,17 +32,17 @@ def site(shared_meters: MeterSite) -> Iterator[MeterSite]:
 
 
 @pytest.fixture
-def metrics(site: MeterSite) -> Iterator[WatchedMetrics]:
+def metrics(site: TelemetryHarness) -> Iterator[WatchedMetrics]:
     """Metric statistics that the test controls."""
     watched = WatchedMetrics(site)
     yield watched
     watched.close()
 
 
-@pytest.fixture(params=USUAL)
-def metric(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[GnocchiSite]:
+@pytest.fixture(params=DEFAULT_BACKENDS)
+def metric(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[GnocchiHarness]:
     is_server = request.param == "postgresql"
     url = request.getfixturevalue("postgres").new_database() if is_server else ""
-    harness = GnocchiSite(tmp_path, url)
+    harness = GnocchiHarness(tmp_path, url)
     yield harness
     harness.close()

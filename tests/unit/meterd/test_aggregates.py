@@ -14,8 +14,8 @@ import pytest
 
 from core.errors import Refused
 from meterd.aggregates import operations as worked_out
-from meterd.aggregates.buckets import METHODS, aggregated
-from meterd.aggregates.grid import grid_of, overlapping
+from meterd.aggregates.buckets import METHODS, aggregate_series
+from meterd.aggregates.grid import build_grid, trim_to_overlap
 from meterd.aggregates.operations import Grid, Unaggregable, evaluate
 from meterd.aggregates.reading import VALUES_MAX, ReadRequest, Window, aggregate_metrics
 from meterd.contract import Incoming
@@ -43,7 +43,7 @@ def series(*pairs: tuple[int, float]) -> Series:
 def test_buckets_match_gnocchi(
     step: Any, method: str, times: Any, values: Any, result: Any
 ) -> None:
-    buckets = aggregated(Series(np.array(times), np.array(values, np.float64)), step, method)
+    buckets = aggregate_series(Series(np.array(times), np.array(values, np.float64)), step, method)
     assert same([buckets.timestamps.tolist(), buckets.values.tolist()], result)
 
 
@@ -58,7 +58,7 @@ def test_operations_match_gnocchi(tree: Any, times: Any, values: Any, result: An
 def test_every_operation_that_the_api_accepts_is_implemented() -> None:
     assert set(worked_out.BINARY) == operations.BINARY
     assert set(worked_out.UNARY) | {"rateofchange", "rateofchangesec"} == operations.UNARY
-    assert set(operations.PLAIN) == set(worked_out.ACROSS)
+    assert set(operations.PLAIN) == set(worked_out.CROSS_METRIC_METHODS)
     assert set(METHODS) == archive_policy.PLAIN
 
 
@@ -73,7 +73,7 @@ def test_reading_in_chunks_gives_the_same_result(method: str) -> None:
     (chunked,) = asyncio.run(
         aggregate_metrics(points, [ReadRequest("m", method, None)], HOUR, Window())
     )
-    expected = aggregated(series(*zip(stamps, values, strict=True)), HOUR, method)
+    expected = aggregate_series(series(*zip(stamps, values, strict=True)), HOUR, method)
     assert chunked.timestamps.tolist() == expected.timestamps.tolist()
     assert chunked.values.tolist() == expected.values.tolist()
 
@@ -110,11 +110,17 @@ def test_too_many_values_are_rejected_before_allocation() -> None:
 
 def test_metrics_must_have_the_requested_overlap() -> None:
     all_series = [series((0, 1), (1, 1), (2, 1)), series((1, 5), (2, 5), (3, 5), (4, 5))]
-    grid = grid_of(all_series, 1, None)
-    assert overlapping(grid, 100, open_start=True, open_end=True).times.tolist() == [1, 2]
-    assert overlapping(grid, 40, open_start=False, open_end=False).times.tolist() == [0, 1, 2, 3, 4]
+    grid = build_grid(all_series, 1, None)
+    assert trim_to_overlap(grid, 100, open_start=True, open_end=True).times.tolist() == [1, 2]
+    assert trim_to_overlap(grid, 40, open_start=False, open_end=False).times.tolist() == [
+        0,
+        1,
+        2,
+        3,
+        4,
+    ]
     with pytest.raises(Unaggregable, match=r"Less than 50\.0+% .* \(40\.00%\)"):
-        overlapping(grid, 50, open_start=False, open_end=False)
+        trim_to_overlap(grid, 50, open_start=False, open_end=False)
 
 
 @pytest.mark.parametrize(
@@ -122,7 +128,7 @@ def test_metrics_must_have_the_requested_overlap() -> None:
     [("ffill", [None, 5, 5]), ("full_ffill", [5, 5, 5]), ("bfill", [5, 5, None]), (0.0, [0, 5, 0])],
 )
 def test_gaps_are_filled_as_requested(fill: Any, second: Any) -> None:
-    grid = grid_of([series((0, 1), (1, 1), (2, 1)), series((1, 5))], 1, fill)
+    grid = build_grid([series((0, 1), (1, 1), (2, 1)), series((1, 5))], 1, fill)
     filled = [None if math.isnan(value) else value for value in grid.values[:, 1].tolist()]
     assert filled == second
 

@@ -7,14 +7,14 @@ from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
 from meterd.alarms.app import routes_of
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-alarming.md"
 ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)
 WORDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 
-def test_the_page_lists_every_operation(site: MeterSite) -> None:
+def test_the_page_lists_every_operation(site: TelemetryHarness) -> None:
     """The page is compared with the routing table."""
     page, routes = PAGE.read_text(), routes_of(site.meterd)
     expected = sorted(

@@ -10,21 +10,23 @@ import pytest
 
 from core.api.context import RequestContext
 from core.auth.service_token import on_behalf
-from tests.support.alarm_definitions import METRIC, on_event, on_metrics, threshold
+from tests.support.alarm_definitions import METRIC, event_alarm, metric_alarm, threshold
 from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 
 SECRET = "http://169.254.169.254/signal/one/rsw1.abc"
 
 
-def refused(site: MeterSite, definition: dict[str, Any], caller: str = "demo") -> tuple[int, str]:
+def refused(
+    site: TelemetryHarness, definition: dict[str, Any], caller: str = "demo"
+) -> tuple[int, str]:
     """Try to create an alarm and return the error's status and message."""
     reply = site.alarming("POST", "/v2/alarms", definition, who=caller)
     return reply.status, reply.body["error_message"]["faultstring"]
 
 
-def test_an_alarm_has_defaults(site: MeterSite) -> None:
-    alarm = site.create_alarm(on_metrics())
+def test_an_alarm_has_defaults(site: TelemetryHarness) -> None:
+    alarm = site.create_alarm(metric_alarm())
     rule = alarm["gnocchi_aggregation_by_metrics_threshold_rule"]
     assert rule == threshold(metrics=[METRIC], granularity=60)
     assert alarm["state"] == "insufficient data"
@@ -34,9 +36,9 @@ def test_an_alarm_has_defaults(site: MeterSite) -> None:
     assert site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}").body == alarm
 
 
-def test_alarm_can_be_put_back_unchanged(site: MeterSite) -> None:
+def test_alarm_can_be_put_back_unchanged(site: TelemetryHarness) -> None:
     """The history records only the differences, and nothing for an unchanged alarm."""
-    alarm = site.create_alarm(on_metrics())
+    alarm = site.create_alarm(metric_alarm())
     path = f"/v2/alarms/{alarm['alarm_id']}"
     assert site.alarming("PUT", path, alarm).status == 200
     assert site.alarming("PUT", path, alarm | {"severity": "critical"}).status == 200
@@ -46,8 +48,8 @@ def test_alarm_can_be_put_back_unchanged(site: MeterSite) -> None:
     assert json.loads(oldest["detail"])["rule"]["metrics"] == [METRIC]
 
 
-def test_state_can_be_set_manually(site: MeterSite) -> None:
-    path = f"/v2/alarms/{site.create_alarm(on_event())['alarm_id']}"
+def test_state_can_be_set_manually(site: TelemetryHarness) -> None:
+    path = f"/v2/alarms/{site.create_alarm(event_alarm())['alarm_id']}"
     assert site.alarming("PUT", f"{path}/state", "ok").body == "ok"
     assert site.alarming("GET", f"{path}/state").body == "ok"
     assert site.alarming("GET", path).body["state_reason"] == "Manually set via API"
@@ -57,8 +59,8 @@ def test_state_can_be_set_manually(site: MeterSite) -> None:
     assert newest["type"] == "state transition"
 
 
-def test_deleting_an_alarm_deletes_its_history(site: MeterSite) -> None:
-    path = f"/v2/alarms/{site.create_alarm(on_event())['alarm_id']}"
+def test_deleting_an_alarm_deletes_its_history(site: TelemetryHarness) -> None:
+    path = f"/v2/alarms/{site.create_alarm(event_alarm())['alarm_id']}"
     assert site.alarming("DELETE", path).status == 204
     for more in ("", "/state", "/history"):
         reply = site.alarming("GET", path + more)
@@ -66,17 +68,17 @@ def test_deleting_an_alarm_deletes_its_history(site: MeterSite) -> None:
         assert "not found" in reply.body["error_message"]["faultstring"]
 
 
-def test_alarms_of_other_projects_are_hidden(site: MeterSite) -> None:
+def test_alarms_of_other_projects_are_hidden(site: TelemetryHarness) -> None:
     """Administrators are exempt, and may also create alarms for other projects."""
-    alarm = site.create_alarm(on_event(project_id=PROJECTS["other"], user_id="u"), who="admin")
+    alarm = site.create_alarm(event_alarm(project_id=PROJECTS["other"], user_id="u"), who="admin")
     assert site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}").status == 404
     assert site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}", who="other").status == 200
-    status, message = refused(site, on_event(project_id=PROJECTS["other"]))
+    status, message = refused(site, event_alarm(project_id=PROJECTS["other"]))
     assert (status, message) == (401, f"Not Authorized to access project {PROJECTS['other']}")
 
 
-def test_lists_are_filtered_sorted_and_paged(site: MeterSite) -> None:
-    alarms = [site.create_alarm(on_event(name=name)) for name in ("b", "a", "c", "a")]
+def test_lists_are_filtered_sorted_and_paged(site: TelemetryHarness) -> None:
+    alarms = [site.create_alarm(event_alarm(name=name)) for name in ("b", "a", "c", "a")]
     names = [alarm["name"] for alarm in site.alarming("GET", "/v2/alarms?sort=name").body]
     assert names == ["a", "a", "b", "c"]
     path = "/v2/alarms?sort=name:desc&sort=alarm_id&limit=2"
@@ -88,9 +90,9 @@ def test_lists_are_filtered_sorted_and_paged(site: MeterSite) -> None:
     assert matches == [alarms[0]]
 
 
-def test_severities_are_sorted_by_rank(site: MeterSite) -> None:
+def test_severities_are_sorted_by_rank(site: TelemetryHarness) -> None:
     for severity in ("moderate", "critical", "low"):
-        site.create_alarm(on_event(severity=severity))
+        site.create_alarm(event_alarm(severity=severity))
     alarms = site.alarming("GET", "/v2/alarms?sort=severity").body
     assert [alarm["severity"] for alarm in alarms] == ["low", "moderate", "critical"]
 
@@ -110,13 +112,15 @@ def test_severities_are_sorted_by_rank(site: MeterSite) -> None:
         ("marker=nobody", 400),
     ],
 )
-def test_invalid_list_parameters_are_rejected(site: MeterSite, query: str, status: int) -> None:
+def test_invalid_list_parameters_are_rejected(
+    site: TelemetryHarness, query: str, status: int
+) -> None:
     assert site.alarming("GET", f"/v2/alarms?{query}").status == status
 
 
-def test_admins_can_list_alarms_of_all_projects(site: MeterSite) -> None:
-    site.create_alarm(on_event())
-    site.create_alarm(on_event(), who="other")
+def test_admins_can_list_alarms_of_all_projects(site: TelemetryHarness) -> None:
+    site.create_alarm(event_alarm())
+    site.create_alarm(event_alarm(), who="other")
     path = "/v2/alarms?q.field=all_projects&q.op=eq&q.value=true"
     assert len(site.alarming("GET", path, who="admin").body) == 2
 
@@ -124,33 +128,35 @@ def test_admins_can_list_alarms_of_all_projects(site: MeterSite) -> None:
 @pytest.mark.parametrize(
     ("given", "told"),
     [
-        (on_metrics(name=None), "field/attribute name"),
-        (on_metrics(type="magic"), "field/attribute type"),
-        (on_metrics(type="event"), "event_rule must be set for event type alarm"),
-        (on_metrics(event_rule={}), "cannot be set at the same time"),
-        (on_metrics(colour="red"), "Unknown attribute: colour"),
-        (on_metrics({"threshold": None}), "field/attribute threshold"),
-        (on_metrics({"threshold": "nan"}), "field/attribute threshold"),
-        (on_metrics({"granularity": -1}), "field/attribute granularity"),
-        (on_metrics({"aggregation_method": "magic"}), "aggregation_method should be one of"),
-        (on_metrics({"comparison_operator": "bd_co"}), "field/attribute comparison_operator"),
-        (on_metrics(enabled="bad"), "unambiguous boolean"),
-        (on_metrics(state="bad"), "field/attribute state"),
-        (on_metrics(severity="bad"), "field/attribute severity"),
-        (on_metrics(ok_actions="http://no.where"), "It should be a list"),
-        (on_metrics(ok_actions=["spam://something/ok"]), "Unsupported action spam://"),
-        (on_metrics(ok_actions=["http://10.0.0.1/"]), "not public"),
-        (on_metrics(ok_actions=["http://no.where:22/"]), "the port 22"),
-        (on_metrics(ok_actions=["trust+http://no.where/"]), "only signals"),
-        (on_metrics(ok_actions=[f"http://no.where/{n}" for n in range(11)]), "maximum value 10"),
-        (on_event(event_rule={"query": [{"field": "a b", "value": "1"}]}), "traits invalid"),
+        (metric_alarm(name=None), "field/attribute name"),
+        (metric_alarm(type="magic"), "field/attribute type"),
+        (metric_alarm(type="event"), "event_rule must be set for event type alarm"),
+        (metric_alarm(event_rule={}), "cannot be set at the same time"),
+        (metric_alarm(colour="red"), "Unknown attribute: colour"),
+        (metric_alarm({"threshold": None}), "field/attribute threshold"),
+        (metric_alarm({"threshold": "nan"}), "field/attribute threshold"),
+        (metric_alarm({"granularity": -1}), "field/attribute granularity"),
+        (metric_alarm({"aggregation_method": "magic"}), "aggregation_method should be one of"),
+        (metric_alarm({"comparison_operator": "bd_co"}), "field/attribute comparison_operator"),
+        (metric_alarm(enabled="bad"), "unambiguous boolean"),
+        (metric_alarm(state="bad"), "field/attribute state"),
+        (metric_alarm(severity="bad"), "field/attribute severity"),
+        (metric_alarm(ok_actions="http://no.where"), "It should be a list"),
+        (metric_alarm(ok_actions=["spam://something/ok"]), "Unsupported action spam://"),
+        (metric_alarm(ok_actions=["http://10.0.0.1/"]), "not public"),
+        (metric_alarm(ok_actions=["http://no.where:22/"]), "the port 22"),
+        (metric_alarm(ok_actions=["trust+http://no.where/"]), "only signals"),
+        (metric_alarm(ok_actions=[f"http://no.where/{n}" for n in range(11)]), "maximum value 10"),
+        (event_alarm(event_rule={"query": [{"field": "a b", "value": "1"}]}), "traits invalid"),
         (
-            on_event(event_rule={"query": [{"field": "a", "type": "integer", "value": "x"}]}),
+            event_alarm(event_rule={"query": [{"field": "a", "type": "integer", "value": "x"}]}),
             "expected data type integer",
         ),
     ],
 )
-def test_invalid_definition_is_rejected(site: MeterSite, given: dict[str, Any], told: str) -> None:
+def test_invalid_definition_is_rejected(
+    site: TelemetryHarness, given: dict[str, Any], told: str
+) -> None:
     status, message = refused(site, given)
     assert status == 400
     assert told in message
@@ -159,54 +165,54 @@ def test_invalid_definition_is_rejected(site: MeterSite, given: dict[str, Any], 
 @pytest.mark.parametrize(
     ("given", "what"),
     [
-        (on_event(ok_actions=["zaqar://?queue_name=a"]), "message queues"),
-        (on_event(ok_actions=["trust+heat://"]), "load balancers"),
-        (on_event(ok_actions=["https://a.test/?aodh-alarm-ssl-verify=0"]), "always verified"),
+        (event_alarm(ok_actions=["zaqar://?queue_name=a"]), "message queues"),
+        (event_alarm(ok_actions=["trust+heat://"]), "load balancers"),
+        (event_alarm(ok_actions=["https://a.test/?aodh-alarm-ssl-verify=0"]), "always verified"),
     ],
 )
 def test_unimplemented_action_is_rejected_with_a_reason(
-    site: MeterSite, given: dict[str, Any], what: str
+    site: TelemetryHarness, given: dict[str, Any], what: str
 ) -> None:
     status, message = refused(site, given)
     assert status == 501
     assert what in message
 
 
-def test_only_admins_may_use_log_and_test_actions(site: MeterSite) -> None:
-    definition = on_event(alarm_actions=["test://", "log://"])
+def test_only_admins_may_use_log_and_test_actions(site: TelemetryHarness) -> None:
+    definition = event_alarm(alarm_actions=["test://", "log://"])
     assert refused(site, definition) == (401, "You are not authorized to create action: test://")
     assert site.create_alarm(definition, who="admin")["alarm_actions"] == ["test:", "log:"]
 
 
-def test_duplicate_actions_are_merged(site: MeterSite) -> None:
-    alarm = site.create_alarm(on_event(ok_actions=["http://no.where", "http://no.where"]))
+def test_duplicate_actions_are_merged(site: TelemetryHarness) -> None:
+    alarm = site.create_alarm(event_alarm(ok_actions=["http://no.where", "http://no.where"]))
     assert alarm["ok_actions"] == ["http://no.where"]
 
 
-def test_signal_urls_are_hidden_from_readers(site: MeterSite) -> None:
-    path = f"/v2/alarms/{site.create_alarm(on_event(ok_actions=[SECRET]))['alarm_id']}"
+def test_signal_urls_are_hidden_from_readers(site: TelemetryHarness) -> None:
+    path = f"/v2/alarms/{site.create_alarm(event_alarm(ok_actions=[SECRET]))['alarm_id']}"
     for more in ("", "/history"):
         assert "rsw1." in site.alarming("GET", path + more).raw.decode()
         assert "rsw1." not in site.alarming("GET", path + more, who="demo:reader").raw.decode()
     assert site.alarming("DELETE", path, who="demo:reader").status == 403
 
 
-def test_alarm_quota_is_enforced(site: MeterSite) -> None:
+def test_alarm_quota_is_enforced(site: TelemetryHarness) -> None:
     quota_body = {"project_id": PROJECTS["demo"], "quotas": [{"resource": "alarms", "limit": 1}]}
     assert site.alarming("POST", "/v2/quotas", quota_body).status == 403
     assert site.alarming("POST", "/v2/quotas", quota_body, who="admin").body == quota_body
     assert site.alarming("GET", "/v2/quotas").body == quota_body
-    site.create_alarm(on_event())
-    status, message = refused(site, on_event())
+    site.create_alarm(event_alarm())
+    status, message = refused(site, event_alarm())
     assert (status, message[:20]) == (403, "Alarm quota exceeded")
     path = f"/v2/quotas/{PROJECTS['demo']}"
     assert site.alarming("DELETE", path, who="admin").status == 204
-    site.create_alarm(on_event())
+    site.create_alarm(event_alarm())
 
 
-def test_complex_queries_on_alarms_and_history(site: MeterSite) -> None:
+def test_complex_queries_on_alarms_and_history(site: TelemetryHarness) -> None:
     for name, severity in (("a", "low"), ("b", "critical"), ("c", "critical")):
-        site.create_alarm(on_event(name=name, severity=severity))
+        site.create_alarm(event_alarm(name=name, severity=severity))
     tree = {"and": [{"=": {"severity": "critical"}}, {"not": {"in": {"name": ["b", "d"]}}}]}
     matches = site.alarming("POST", "/v2/query/alarms", {"filter": json.dumps(tree)}).body
     assert [alarm["name"] for alarm in matches] == ["c"]
@@ -238,23 +244,23 @@ def test_complex_queries_on_alarms_and_history(site: MeterSite) -> None:
         ([], 400),
     ],
 )
-def test_invalid_filter_is_rejected(site: MeterSite, tree: Any, status: int) -> None:
+def test_invalid_filter_is_rejected(site: TelemetryHarness, tree: Any, status: int) -> None:
     query_body = {"filter": json.dumps(tree)}
     assert site.alarming("POST", "/v2/query/alarms", query_body).status == status
 
 
-def test_versions_and_capabilities_are_served(site: MeterSite) -> None:
+def test_versions_and_capabilities_are_served(site: TelemetryHarness) -> None:
     version = site.alarming("GET", "/", who=None).body["versions"]["values"][0]
     assert (version["id"], version["status"]) == ("v2", "stable")
     assert site.alarming("GET", "/v2/capabilities/").body["api"]["alarms:query:simple"] is True
     assert site.alarming("GET", "/v2/alarms", who=None).status == 401
 
 
-def test_alarm_and_history_sizes_are_limited(site: MeterSite) -> None:
+def test_alarm_and_history_sizes_are_limited(site: TelemetryHarness) -> None:
     """The oldest history entries are dropped, and the newest are kept."""
     many = [f"http://no.where/{'a' * 1000}{number}" for number in range(10)]
-    assert refused(site, on_event(description="a" * 40_000))[0] == 413
-    alarm = site.create_alarm(on_event(ok_actions=many, alarm_actions=many))
+    assert refused(site, event_alarm(description="a" * 40_000))[0] == 413
+    alarm = site.create_alarm(event_alarm(ok_actions=many, alarm_actions=many))
     path = f"/v2/alarms/{alarm['alarm_id']}"
     for number in range(20):
         urls = [f"{url}/{number}" for url in many]
@@ -265,22 +271,22 @@ def test_alarm_and_history_sizes_are_limited(site: MeterSite) -> None:
     assert json.loads(history[0]["detail"])["name"] == "19"
 
 
-def test_restricted_credentials_cannot_create_or_update_alarms(site: MeterSite) -> None:
+def test_restricted_credentials_cannot_create_or_update_alarms(site: TelemetryHarness) -> None:
     """An alarm later acts with member rights, which such credentials do not have."""
     usual = on_behalf(PROJECTS["demo"], "someone")
     ruled = msgspec.structs.replace(usual, access_limited=True)
     trusted = msgspec.structs.replace(usual, trust_id="t")
-    alarm = site.create_alarm(on_event())
+    alarm = site.create_alarm(event_alarm())
     for method, path in (("PUT", f"/{alarm['alarm_id']}"), ("POST", "")):
         for identity, refused_ in ((ruled, True), (trusted, True), (usual, False)):
             context = RequestContext(site.meterd.alarm_policy, identity)
-            call_args = (context, method, f"/alarming/v2/alarms{path}", on_event())
-            assert (site.run(site.service.apps.ask(*call_args))[0] == 403) is refused_
+            call_args = (context, method, f"/alarming/v2/alarms{path}", event_alarm())
+            assert (site.run(site.service.apps.request(*call_args))[0] == 403) is refused_
 
 
 @pytest.mark.parametrize(
     "given", [{"=": {"severity": []}}, {"=": {"severity": {}}}, {"<": {"enabled": True}}]
 )
-def test_incomparable_filter_values_are_rejected(site: MeterSite, given: Any) -> None:
+def test_incomparable_filter_values_are_rejected(site: TelemetryHarness, given: Any) -> None:
     query_body = {"filter": json.dumps(given)}
     assert site.alarming("POST", "/v2/query/alarms", query_body).status == 400

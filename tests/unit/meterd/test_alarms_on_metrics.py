@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.alarm_definitions import threshold
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 
 RESOURCE = "662e46f3-8c06-430c-8a9c-adcaedd1272c"
 OTHER = "662e46f3-8c06-430c-8a9c-adcaedd1272d"
@@ -20,7 +20,7 @@ BY_ID = "gnocchi_aggregation_by_metrics_threshold"
 
 
 @pytest.fixture
-def metric(site: MeterSite) -> str:
+def metric(site: TelemetryHarness) -> str:
     """A load metric with the values 60 and 70 in the last two minutes."""
     policy = {
         "name": "load",
@@ -31,7 +31,7 @@ def metric(site: MeterSite) -> str:
     return measured(site, RESOURCE, (10, 60, 70))
 
 
-def measured(site: MeterSite, resource: str, values: Sequence[float]) -> str:
+def measured(site: TelemetryHarness, resource: str, values: Sequence[float]) -> str:
     """Create a resource with one value per minute until now, and return its metric ID."""
     site.metric("DELETE", f"/v1/resource/generic/{resource}")
     resource_body = {"id": resource, "metrics": {"load": {"archive_policy_name": "load"}}}
@@ -61,7 +61,7 @@ def rule_of(kind: str, name: str, **more: Any) -> dict[str, Any]:
     return threshold(**targets[kind]) | more
 
 
-def look(site: MeterSite, kind: str, rule: dict[str, Any]) -> dict[str, Any]:
+def look(site: TelemetryHarness, kind: str, rule: dict[str, Any]) -> dict[str, Any]:
     """Create an alarm with this rule, evaluate it and return it."""
     alarm = site.create_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
     site.env.advance(-61)
@@ -70,12 +70,14 @@ def look(site: MeterSite, kind: str, rule: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("kind", [OF_ONE, OF_SOME, BY_ID])
-def test_all_alarm_types_evaluate_the_metric(site: MeterSite, metric: str, kind: str) -> None:
+def test_all_alarm_types_evaluate_the_metric(
+    site: TelemetryHarness, metric: str, kind: str
+) -> None:
     alarm = look(site, kind, rule_of(kind, metric))
     assert (alarm["state"], alarm["state_reason"][-4:]) == ("alarm", "70.0")
 
 
-def test_rate_aggregation_is_evaluated(site: MeterSite, metric: str) -> None:
+def test_rate_aggregation_is_evaluated(site: TelemetryHarness, metric: str) -> None:
     rule = rule_of(OF_SOME, metric, aggregation_method="rate:mean", threshold=5)
     alarm = look(site, OF_SOME, rule)
     assert (alarm["state"], alarm["state_reason"][-4:]) == ("alarm", "10.0")
@@ -84,7 +86,7 @@ def test_rate_aggregation_is_evaluated(site: MeterSite, metric: str) -> None:
 @pytest.mark.parametrize("kind", [OF_SOME, BY_ID])
 @pytest.mark.parametrize(("method", "last"), [("mean", 37.5), ("rate:mean", 10.0)])
 def test_new_group_member_does_not_lower_the_rate(
-    site: MeterSite, metric: str, kind: str, method: str, last: float
+    site: TelemetryHarness, metric: str, kind: str, method: str, last: float
 ) -> None:
     """A counter's increase is computed per member, because a new member starts at 0."""
     members = {"query": json.dumps({"in": {"id": [RESOURCE, OTHER]}})}
@@ -101,7 +103,7 @@ def test_new_group_member_does_not_lower_the_rate(
     ("method", "last"), [("last", 40.0), ("first", 40.0), ("95pct", 40.0), ("rate:last", 7.0)]
 )
 def test_per_metric_aggregations_are_averaged_across_metrics(
-    site: MeterSite, metric: str, kind: str, method: str, last: float
+    site: TelemetryHarness, metric: str, kind: str, method: str, last: float
 ) -> None:
     members: dict[str, Any] = {"metrics": [metric, measured(site, OTHER, (2, 6, 10))]}
     if kind == OF_SOME:
@@ -110,7 +112,7 @@ def test_per_metric_aggregations_are_averaged_across_metrics(
     assert alarm["state_reason"].endswith(f"most recent: {last}")
 
 
-def test_rule_without_metrics_is_rejected(site: MeterSite) -> None:
+def test_rule_without_metrics_is_rejected(site: TelemetryHarness) -> None:
     definition = {"name": "a", "type": BY_ID, f"{BY_ID}_rule": threshold(metrics=[])}
     assert site.alarming("POST", "/v2/alarms", definition).status == 400
 
@@ -127,14 +129,14 @@ def test_rule_without_metrics_is_rejected(site: MeterSite) -> None:
     ],
 )
 def test_state_reason_names_the_missing_data(
-    site: MeterSite, metric: str, kind: str, more: dict[str, Any], reason: str
+    site: TelemetryHarness, metric: str, kind: str, more: dict[str, Any], reason: str
 ) -> None:
     alarm = look(site, kind, rule_of(kind, metric, **more))
     assert alarm["state"] == "insufficient data"
     assert reason in alarm["state_reason"]
 
 
-def test_invalid_query_is_rejected_on_creation(site: MeterSite, metric: str) -> None:
+def test_invalid_query_is_rejected_on_creation(site: TelemetryHarness, metric: str) -> None:
     rule = rule_of(OF_SOME, metric, query='{"=": {"shape": 1}}')
     definition = {"name": "a", "type": OF_SOME, f"{OF_SOME}_rule": rule}
     reply = site.alarming("POST", "/v2/alarms", definition)
@@ -152,7 +154,7 @@ def test_invalid_query_is_rejected_on_creation(site: MeterSite, metric: str) -> 
     ],
 )
 def test_prometheus_alarms_evaluate_promql(
-    site: MeterSite, query: str, state: str, reason: str
+    site: TelemetryHarness, query: str, state: str, reason: str
 ) -> None:
     rule = {"query": query, "threshold": 50, "comparison_operator": "gt"}
     alarm = look(site, "prometheus", rule)

@@ -15,7 +15,7 @@ from meterd.points import END_NS, Series
 from meterd.store import ACCOUNT
 from meterd.store.block import BlockWriter, Index
 from meterd.store.manifest import Manifest
-from meterd.store.merging import merge_from, parts_of
+from meterd.store.merging import first_run_to_merge, parts_of
 from meterd.store.points import RingPoints
 from store.record import ListQuery
 from tests.model.memory_store import MemoryStore
@@ -223,8 +223,8 @@ def test_long_series_is_merged_in_contiguous_parts() -> None:
 
 
 def test_each_run_stays_much_larger_than_all_newer_runs() -> None:
-    assert merge_from([]) is None
-    assert merge_from([1]) is None
-    assert merge_from([100, 10]) is None
-    assert merge_from([100, 10, 10]) == 1
-    assert merge_from([30, 10, 10]) == 0
+    assert first_run_to_merge([]) is None
+    assert first_run_to_merge([1]) is None
+    assert first_run_to_merge([100, 10]) is None
+    assert first_run_to_merge([100, 10, 10]) == 1
+    assert first_run_to_merge([30, 10, 10]) == 0

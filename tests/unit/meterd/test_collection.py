@@ -16,11 +16,11 @@ from core.telemetry.batches import Batch, Reading
 from meterd.collection.pollsters import Pollsters
 from meterd.collection.settings import FILE
 from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import KEY, MeterSite
+from tests.support.telemetry_harness import KEY, TelemetryHarness
 
 
 @pytest.fixture
-def server(site: MeterSite) -> Iterator[str]:
+def server(site: TelemetryHarness) -> Iterator[str]:
     """The ID of a server that runs on the first host."""
     booted = site.boot(name="web", metadata={"metering.server_group": "blue"})
     yield booted["id"]
@@ -28,19 +28,21 @@ def server(site: MeterSite) -> Iterator[str]:
     site.run_until_idle()
 
 
-def host_of(site: MeterSite, server_id: str) -> str:
+def host_of(site: TelemetryHarness, server_id: str) -> str:
     """Return the host that a server runs on."""
     return str(site.show(server_id)["OS-EXT-SRV-ATTR:host"])
 
 
-def resource(site: MeterSite, kind: str, name: str, caller: str = "demo") -> dict[str, object]:
+def resource(
+    site: TelemetryHarness, kind: str, name: str, caller: str = "demo"
+) -> dict[str, object]:
     """Return a resource as its owner sees it."""
     reply = site.metric("GET", f"/v1/resource/{kind}/{name}", who=caller)
     assert reply.status == 200, reply
     return dict(reply.body)
 
 
-def test_server_resource_has_the_servers_attributes(site: MeterSite, server: str) -> None:
+def test_server_resource_has_the_servers_attributes(site: TelemetryHarness, server: str) -> None:
     host = host_of(site, server)
     site.measure(host)
     instance = resource(site, "instance", server)
@@ -50,7 +52,7 @@ def test_server_resource_has_the_servers_attributes(site: MeterSite, server: str
     assert site.metric("GET", f"/v1/resource/instance/{server}", who="other").status == 403
 
 
-def test_cpu_metrics_reflect_the_guests_load(site: MeterSite, server: str) -> None:
+def test_cpu_metrics_reflect_the_guests_load(site: TelemetryHarness, server: str) -> None:
     host = host_of(site, server)
     site.measure(host)
     site.fakes[host].machines[server].load = 0.5
@@ -63,7 +65,7 @@ def test_cpu_metrics_reflect_the_guests_load(site: MeterSite, server: str) -> No
     assert site.measures(f"instance/{server}/metric/disk.root.size")[-1] == 1
 
 
-def test_disks_and_interfaces_have_their_own_resources(site: MeterSite, server: str) -> None:
+def test_disks_and_interfaces_have_their_own_resources(site: TelemetryHarness, server: str) -> None:
     site.measure(host_of(site, server))
     for kind, metric in (
         ("instance_disk", "disk.device.read.bytes"),
@@ -75,7 +77,7 @@ def test_disks_and_interfaces_have_their_own_resources(site: MeterSite, server: 
         assert metric in matches[0]["metrics"]
 
 
-def test_unchanged_server_causes_no_database_work(site: MeterSite, server: str) -> None:
+def test_unchanged_server_causes_no_database_work(site: TelemetryHarness, server: str) -> None:
     host = host_of(site, server)
     site.measure(host)
     site.measure(host)  # CPU utilisation is available only from the second poll.
@@ -84,7 +86,7 @@ def test_unchanged_server_causes_no_database_work(site: MeterSite, server: str) 
     assert site.steps.count == before
 
 
-def test_server_change_creates_a_resource_revision(site: MeterSite, server: str) -> None:
+def test_server_change_creates_a_resource_revision(site: TelemetryHarness, server: str) -> None:
     host = host_of(site, server)
     site.measure(host)
     site.call("PUT", f"/servers/{server}", {"server": {"name": "db"}})
@@ -93,13 +95,13 @@ def test_server_change_creates_a_resource_revision(site: MeterSite, server: str)
     assert [revision["display_name"] for revision in reply.body] == ["web", "db"]
 
 
-def test_late_and_repeated_batches_are_applied_once(site: MeterSite, server: str) -> None:
+def test_late_and_repeated_batches_are_applied_once(site: TelemetryHarness, server: str) -> None:
     host = host_of(site, server)
     meters = site.meters_of(host)
     for _ in range(3):
         site.env.advance(60)
         site.run(meters.measure())
-    first = meters._outbox.first()
+    first = meters._outbox.oldest()
     site.run(meters.send())
     stored = site.measures(f"instance/{server}/metric/cpu")
     assert len(stored) == 3
@@ -108,14 +110,14 @@ def test_late_and_repeated_batches_are_applied_once(site: MeterSite, server: str
     assert site.measures(f"instance/{server}/metric/cpu") == stored
 
 
-def tell(site: MeterSite, host: str, batch: Batch) -> int:
+def tell(site: TelemetryHarness, host: str, batch: Batch) -> int:
     """Send a signed batch as a host and return the response status."""
     link = site.meters_of(host)._api._link  # type: ignore[attr-defined]
     reply = site.run(link.call("POST", f"/metric/host/{host}", batches.sign(batch, KEY)))
     return int(reply.status)
 
 
-def test_host_can_report_only_its_own_servers(site: MeterSite, server: str) -> None:
+def test_host_can_report_only_its_own_servers(site: TelemetryHarness, server: str) -> None:
     host = host_of(site, server)
     other = next(name for name in site.fakes if name != host)
     site.measure(host)
@@ -127,19 +129,19 @@ def test_host_can_report_only_its_own_servers(site: MeterSite, server: str) -> N
     assert site.measures(f"instance/{server}/metric/cpu") == stored
 
 
-def test_only_hosts_may_report(site: MeterSite, server: str) -> None:
+def test_only_hosts_may_report(site: TelemetryHarness, server: str) -> None:
     assert site.metric("GET", "/host/host1", who="demo").status == 403
     assert site.metric("POST", "/host/host1", who="admin").status == 403
 
 
 @pytest.mark.parametrize("value", [float("nan"), float("inf")])
-def test_non_finite_values_are_rejected(site: MeterSite, value: float) -> None:
+def test_non_finite_values_are_rejected(site: TelemetryHarness, value: float) -> None:
     lie = (Reading("x", "server", "", {"cpu": value}),)
     assert tell(site, "host1", Batch("host1", 1, 1, b"", lie)) == 400
 
 
 def test_batch_from_a_fast_clock_is_accepted_once_its_time_arrives(
-    site: MeterSite, server: str
+    site: TelemetryHarness, server: str
 ) -> None:
     host = host_of(site, server)
     site.measure(host)
@@ -155,11 +157,11 @@ def test_batch_from_a_fast_clock_is_accepted_once_its_time_arrives(
     assert len(site.measures(f"instance/{server}/metric/vcpus")) == before + 1
 
 
-def test_batch_far_in_the_future_is_rejected(site: MeterSite) -> None:
+def test_batch_far_in_the_future_is_rejected(site: TelemetryHarness) -> None:
     assert tell(site, "host1", Batch("host1", 1, site.env.wall_us() + 10**10, b"")) == 400
 
 
-def test_deleted_servers_resources_end_at_its_deletion_time(site: MeterSite) -> None:
+def test_deleted_servers_resources_end_at_its_deletion_time(site: TelemetryHarness) -> None:
     server = site.boot(name="short")["id"]
     host = host_of(site, server)
     site.measure(host)
@@ -181,7 +183,7 @@ def test_deleted_servers_resources_end_at_its_deletion_time(site: MeterSite) -> 
 
 
 def test_long_deleted_resources_are_purged_with_their_points(tmp_path: Path) -> None:
-    with contextlib.closing(MeterSite(tmp_path)) as site:
+    with contextlib.closing(TelemetryHarness(tmp_path)) as site:
         server = site.boot(name="short")["id"]
         site.measure(host_of(site, server))
         site.call("DELETE", f"/servers/{server}")
@@ -201,7 +203,7 @@ def test_points_of_deleted_metrics_are_purged_after_a_daemon_outage(
     async def away(metric_ids: Sequence[str]) -> None:
         raise Unavailable("NoAnswer", f"{metric_ids} cannot be forgotten")
 
-    with contextlib.closing(MeterSite(tmp_path)) as site:
+    with contextlib.closing(TelemetryHarness(tmp_path)) as site:
         metric_id = site.metric("POST", "/v1/metric", {"archive_policy_name": "low"}).body["id"]
         measures = [{"timestamp": "now", "value": 1}]
         assert site.metric("POST", f"/v1/metric/{metric_id}/measures", measures).status == 202
@@ -213,7 +215,7 @@ def test_points_of_deleted_metrics_are_purged_after_a_daemon_outage(
         assert metric_id not in site.run(site.points.metric_ids())
 
 
-def test_first_values_under_a_new_archive_policy_are_stored(site: MeterSite) -> None:
+def test_first_values_under_a_new_archive_policy_are_stored(site: TelemetryHarness) -> None:
     """The cached list of archive policies can be several minutes old."""
     first = site.boot(name="first")["id"]
     site.measure(host_of(site, first))
@@ -238,7 +240,7 @@ def test_first_values_under_a_new_archive_policy_are_stored(site: MeterSite) -> 
 def test_pollsters_retry_after_a_daemon_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with contextlib.closing(MeterSite(tmp_path)) as site:
+    with contextlib.closing(TelemetryHarness(tmp_path)) as site:
         keep, tries = site.meterd.measures.write, list[object]()
 
         async def write(batch: Any) -> None:
@@ -259,7 +261,7 @@ def test_pollsters_retry_after_a_daemon_outage(
         site.run(work())
 
 
-def test_pollsters_read_levels_from_the_database(site: MeterSite) -> None:
+def test_pollsters_read_levels_from_the_database(site: TelemetryHarness) -> None:
     body = {"volume": {"size": 3, "name": "data"}}
     created = site.call("POST", "/volumes", body, prefix=f"/volume/v3/{PROJECTS['demo']}")
     assert created.status == 202, created
@@ -274,7 +276,7 @@ def test_pollsters_read_levels_from_the_database(site: MeterSite) -> None:
     assert site.steps.count == before
 
 
-def test_resource_squatted_by_another_project_is_replaced(site: MeterSite) -> None:
+def test_resource_squatted_by_another_project_is_replaced(site: TelemetryHarness) -> None:
     """A project that learns an ID before it is measured must not feed the owner's alarms."""
     server = site.boot(name="known")["id"]
     squatted = {"id": server.upper(), "metrics": {"load": {"archive_policy_name": "low"}}}

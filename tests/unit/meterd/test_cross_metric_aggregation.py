@@ -14,7 +14,7 @@ from meterd.aggregates.reading import Window
 from meterd.contract import Incoming
 from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
-from tests.support.gnocchi_harness import GnocchiSite
+from tests.support.gnocchi_harness import GnocchiHarness
 from tests.support.identity_harness import Reply
 
 HOURS = [{"timestamp": f"2020-01-01T0{hour}:00:00", "value": 2} for hour in range(4)]
@@ -23,7 +23,7 @@ MEAN = "(aggregate mean (metric cpu mean))"
 
 
 @pytest.fixture
-def servers(metric: GnocchiSite) -> GnocchiSite:
+def servers(metric: GnocchiHarness) -> GnocchiHarness:
     """A harness with two instance resources of different flavors."""
     metric.call_api("POST", "/archive_policy", POLICY, who="root")
     for name, flavor in (("a", "small"), ("b", "large")):
@@ -36,7 +36,7 @@ def servers(metric: GnocchiSite) -> GnocchiSite:
 
 
 def aggregate(
-    metric: GnocchiSite,
+    metric: GnocchiHarness,
     query: str = "",
     operations: Any = MEAN,
     who: str = "ann",
@@ -46,30 +46,30 @@ def aggregate(
     return metric.call_api("POST", f"/aggregates{query}", body, who=who)
 
 
-def test_operations_combine_the_metrics_of_resources(servers: GnocchiSite) -> None:
+def test_operations_combine_the_metrics_of_resources(servers: GnocchiHarness) -> None:
     reply = aggregate(servers, operations="(* 3 (aggregate sum (metric cpu mean)))")
     assert [measure[2] for measure in reply.body["measures"]["aggregated"]] == [12, 12, 12, 12]
 
 
-def test_groupby_separates_resources(servers: GnocchiSite) -> None:
+def test_groupby_separates_resources(servers: GnocchiHarness) -> None:
     groups = aggregate(servers, "?groupby=flavor_name&details=true").body
     assert [group["group"]["flavor_name"] for group in groups] == ["large", "small"]
     assert [len(group["measures"]["references"]) for group in groups] == [1, 1]
 
 
-def test_unaggregated_metrics_are_keyed_by_resource_and_name(servers: GnocchiSite) -> None:
+def test_unaggregated_metrics_are_keyed_by_resource_and_name(servers: GnocchiHarness) -> None:
     measures = aggregate(servers, operations="(metric c* mean)").body["measures"]
     assert len(measures) == 2
     assert [list(by_name) for by_name in measures.values()] == [["cpu"], ["cpu"]]
 
 
-def test_invisible_metrics_cannot_be_aggregated(servers: GnocchiSite) -> None:
+def test_invisible_metrics_cannot_be_aggregated(servers: GnocchiHarness) -> None:
     assert aggregate(servers, who="eve").status == 404
     path = "/aggregation/resource/instance/metric/cpu"
     assert servers.call_api("POST", path, {}, who="eve").body == []
 
 
-def test_history_assigns_measures_to_the_group_at_that_time(servers: GnocchiSite) -> None:
+def test_history_assigns_measures_to_the_group_at_that_time(servers: GnocchiHarness) -> None:
     begun = servers.call_api("GET", "/resource/instance/a").body["revision_start"][:13]
     servers.env.advance(2 * 3600)
     servers.call_api("PATCH", "/resource/instance/a", {"flavor_name": "large"})
@@ -89,11 +89,11 @@ def test_history_assigns_measures_to_the_group_at_that_time(servers: GnocchiSite
         *(5, [], ["metric", 1, 2]),
     ],
 )
-def test_invalid_operations_are_rejected(servers: GnocchiSite, operations: Any) -> None:
+def test_invalid_operations_are_rejected(servers: GnocchiHarness, operations: Any) -> None:
     assert aggregate(servers, operations=operations).status == 400
 
 
-def test_measures_can_be_searched_by_value(servers: GnocchiSite) -> None:
+def test_measures_can_be_searched_by_value(servers: GnocchiHarness) -> None:
     name = servers.call_api("GET", "/resource/instance/a").body["metrics"]["cpu"]
     more = [{"timestamp": "2020-01-01T05:00:00", "value": 7}]
     servers.call_api("POST", f"/metric/{name}/measures", more)
@@ -107,7 +107,7 @@ def test_step_is_weighted_by_its_overlap_with_the_window() -> None:
     assert weights.tolist() == [0.5, 1.0, 0.2]
 
 
-def search(metric: GnocchiSite, query: Any, *more: str) -> Reply:
+def search(metric: GnocchiHarness, query: Any, *more: str) -> Reply:
     name = metric.call_api("GET", "/resource/instance/a").body["metrics"]["cpu"]
     names = "&".join(f"metric_id={metric_id}" for metric_id in (name, *more))
     return metric.call_api("POST", f"/search/metric?{names}", query)
@@ -122,12 +122,12 @@ def search(metric: GnocchiSite, query: Any, *more: str) -> Reply:
         {"=": [{"+": [{">": 1}, {">": 0}]}, 2]},
     ],
 )
-def test_search_treats_all_operands_as_floats(servers: GnocchiSite, query: Any) -> None:
+def test_search_treats_all_operands_as_floats(servers: GnocchiHarness, query: Any) -> None:
     (matches,) = search(servers, query).body.values()
     assert len(matches) == len(HOURS)
 
 
-def test_search_of_an_unknown_metric_returns_404(servers: GnocchiSite) -> None:
+def test_search_of_an_unknown_metric_returns_404(servers: GnocchiHarness) -> None:
     assert search(servers, {">": 0}, "a0000000-0000-4000-8000-000000000000").status == 404
 
 
@@ -147,7 +147,7 @@ def test_search_result_size_is_limited() -> None:
     ("accept", "kind"), [("*/*", "application/json"), ("text/html", "text/html")]
 )
 def test_daemon_outage_is_reported_as_json_unless_html_is_requested(
-    servers: GnocchiSite, accept: str, kind: str
+    servers: GnocchiHarness, accept: str, kind: str
 ) -> None:
     class Away(MemoryPoints):
         async def newest(self, metric_ids: Any) -> dict[str, int]:
@@ -160,5 +160,5 @@ def test_daemon_outage_is_reported_as_json_unless_html_is_requested(
     assert (reply.status, reply.headers["content-type"].partition(";")[0]) == (503, kind)
 
 
-def test_number_too_large_for_a_float_is_rejected(servers: GnocchiSite) -> None:
+def test_number_too_large_for_a_float_is_rejected(servers: GnocchiHarness) -> None:
     assert search(servers, {"=": 10**400}).status == 400

@@ -10,7 +10,7 @@ import xxhash
 
 from core.errors import Corrupt, Unavailable
 from meterd.contract import Incoming
-from meterd.store.entry import SUM
+from meterd.store.entry import CHECKSUM
 from meterd.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
 from tests.support.identity_harness import FakeClockEnv
@@ -76,7 +76,7 @@ def test_entry_from_a_newer_release_blocks_reads_and_sealing() -> None:
             item for item in store._objects.items() if item[0].name.startswith("log/")
         )
         body = b"RSMF" + entry.body[4:-8]
-        newer = body + SUM.pack(xxhash.xxh3_64_intdigest(body))
+        newer = body + CHECKSUM.pack(xxhash.xxh3_64_intdigest(body))
         store._objects[where] = entry._replace(body=newer)
         points = RingPoints(env, store)
         for refused in (points.read([A]), points.compactor.seal()):

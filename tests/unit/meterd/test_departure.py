@@ -12,9 +12,9 @@ from authd.resource import domains, projects
 from core.sql import rows
 from meterd import tables
 from meterd.alarms.evaluator import Evaluator
-from tests.support.alarm_definitions import on_event, on_metrics
+from tests.support.alarm_definitions import event_alarm, metric_alarm
 from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 from tests.unit.meterd.test_alarms_on_metrics import OTHER, RESOURCE, measured
 from tests.unit.meterd.test_series import send
 
@@ -22,15 +22,15 @@ DEMO = PROJECTS["demo"]
 
 
 @pytest.fixture
-def own(tmp_path: Path) -> Iterator[MeterSite]:
-    with contextlib.closing(MeterSite(tmp_path)) as harness:
+def own(tmp_path: Path) -> Iterator[TelemetryHarness]:
+    with contextlib.closing(TelemetryHarness(tmp_path)) as harness:
         harness.add_projects()
         policy = {"name": "load", "definition": [{"granularity": 60, "points": 60}]}
         assert harness.metric("POST", "/v1/archive_policy", policy, who="admin").status == 201
         yield harness
 
 
-def delete(site: MeterSite, *, with_domain: bool = False) -> None:
+def delete(site: TelemetryHarness, *, with_domain: bool = False) -> None:
     """Delete the demo project as the Identity API does."""
 
     async def work() -> None:
@@ -43,7 +43,7 @@ def delete(site: MeterSite, *, with_domain: bool = False) -> None:
     site.run(work())
 
 
-def counts(site: MeterSite) -> dict[str, int]:
+def counts(site: TelemetryHarness) -> dict[str, int]:
     """Return the row count of each table and the number of metrics with points."""
 
     async def work() -> dict[str, int]:
@@ -58,28 +58,28 @@ def counts(site: MeterSite) -> dict[str, int]:
 
 @pytest.mark.parametrize("with_domain", [False, True])
 def test_alarms_are_disabled_when_their_project_is_deleted(
-    own: MeterSite, *, with_domain: bool
+    own: TelemetryHarness, *, with_domain: bool
 ) -> None:
     """This happens before any cleanup, and other projects' alarms are unaffected."""
-    own.create_alarm(on_metrics())
-    own.create_alarm(on_metrics(), who="other")
+    own.create_alarm(metric_alarm())
+    own.create_alarm(metric_alarm(), who="other")
     delete(own, with_domain=with_domain)
     assert own.run(Evaluator(own.meterd).evaluate_due()) == 1
 
 
-def test_cleanup_deletes_only_data_created_by_the_project(own: MeterSite) -> None:
+def test_cleanup_deletes_only_data_created_by_the_project(own: TelemetryHarness) -> None:
     """Usage records, the cloud's measurements and other projects' data remain."""
     own.boot()
     for host in own.agents:
         own.measure(host, after_s=1)
-    own.create_alarm(on_event(), who="other")
+    own.create_alarm(event_alarm(), who="other")
     assert send(own, {"__name__": "load"}, 1, who="other").status < 300
     resource_body = {"id": OTHER, "metrics": {"load": {"archive_policy_name": "load"}}}
     assert own.metric("POST", "/v1/resource/generic", resource_body, who="other").status == 201
     before = counts(own)
     assert min(before["meter_usage"], before["points"] - 1) > 0
     for number in range(12):
-        own.create_alarm(on_metrics(name=str(number)))
+        own.create_alarm(metric_alarm(name=str(number)))
     quota = {"project_id": DEMO, "quotas": [{"resource": "alarms", "limit": 20}]}
     assert own.alarming("POST", "/v2/quotas", quota, who="admin").status == 201
     measured(own, RESOURCE, (1, 2))

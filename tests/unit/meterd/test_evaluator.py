@@ -12,22 +12,22 @@ from core.errors import Unavailable
 from core.sql import rows
 from meterd.alarms import alarms, evaluator
 from meterd.alarms.evaluator import Evaluator
-from tests.support.alarm_definitions import METRIC, on_event, on_metrics, threshold
+from tests.support.alarm_definitions import METRIC, event_alarm, metric_alarm, threshold
 from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 
 DAY_S = 86_400
 
 
-def look(site: MeterSite, alarm: dict[str, Any]) -> dict[str, Any]:
+def look(site: TelemetryHarness, alarm: dict[str, Any]) -> dict[str, Any]:
     """Advance a minute, evaluate the alarms and return this one."""
     site.evaluate_alarms()
     return site.show_alarm(alarm)
 
 
-def test_alarm_state_follows_its_metrics(site: MeterSite, metrics: WatchedMetrics) -> None:
-    alarm = site.create_alarm(on_metrics())
+def test_alarm_state_follows_its_metrics(site: TelemetryHarness, metrics: WatchedMetrics) -> None:
+    alarm = site.create_alarm(metric_alarm())
     metrics.values = (10, 60, 70)
     assert look(site, alarm)["state"] == "alarm"
     metrics.values = (60, 70, 10)
@@ -41,10 +41,10 @@ def test_alarm_state_follows_its_metrics(site: MeterSite, metrics: WatchedMetric
 
 
 def test_metrics_are_queried_as_the_alarms_project(
-    site: MeterSite, metrics: WatchedMetrics
+    site: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """The query covers one extra period, because the last one may be incomplete."""
-    site.create_alarm(on_metrics({"aggregation_method": "rate:mean"}))
+    site.create_alarm(metric_alarm({"aggregation_method": "rate:mean"}))
     site.evaluate_alarms()
     path, query, body, project_id = metrics.asked[-1]
     assert (path, project_id) == ("/metric/v1/aggregates", PROJECTS["demo"])
@@ -54,7 +54,7 @@ def test_metrics_are_queried_as_the_alarms_project(
 
 
 def test_resource_id_is_escaped_in_the_metric_query(
-    site: MeterSite, metrics: WatchedMetrics
+    site: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     kind = "gnocchi_resources_threshold"
     metrics.add_server("a#b?c")
@@ -73,22 +73,22 @@ def test_resource_id_is_escaped_in_the_metric_query(
     ],
 )
 def test_query_failure_becomes_the_insufficient_data_reason(
-    site: MeterSite, metrics: WatchedMetrics, name: str, reason: str
+    site: TelemetryHarness, metrics: WatchedMetrics, name: str, reason: str
 ) -> None:
-    alarm = site.create_alarm(on_metrics({"metrics": [name]}, state="ok"))
+    alarm = site.create_alarm(metric_alarm({"metrics": [name]}, state="ok"))
     metrics.values, metrics.failure = (10, 20), Unavailable("Away", "The disk rests.")
     evaluated = look(site, alarm)
     assert evaluated["state"] == "insufficient data"
     assert reason in evaluated["state_reason"]
 
 
-def test_alarm_without_metrics_gets_a_state_reason(site: MeterSite) -> None:
+def test_alarm_without_metrics_gets_a_state_reason(site: TelemetryHarness) -> None:
     """The reason is set even if the alarm has never changed state."""
-    assert look(site, site.create_alarm(on_metrics()))["state_reason"] != "Not evaluated yet"
+    assert look(site, site.create_alarm(metric_alarm()))["state_reason"] != "Not evaluated yet"
 
 
 def test_composite_alarm_queries_each_of_its_rules(
-    site: MeterSite, metrics: WatchedMetrics
+    site: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     search = json.dumps({"=": {"server_group": "one"}})
     kind = "gnocchi_aggregation_by_resources_threshold"
@@ -111,7 +111,7 @@ def test_composite_alarm_queries_each_of_its_rules(
 
 
 def test_invalid_resource_query_is_rejected_on_creation(
-    site: MeterSite, metrics: WatchedMetrics
+    site: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """Validation runs no search, because a stack may be waiting in its transaction."""
     kind = "gnocchi_aggregation_by_resources_threshold"
@@ -123,17 +123,23 @@ def test_invalid_resource_query_is_rejected_on_creation(
 
 
 def test_inactive_and_event_alarms_are_not_evaluated(
-    site: MeterSite, metrics: WatchedMetrics
+    site: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     never = {"name": "never", "start": "0 0 31 2 *", "duration": 60}
-    for definition in (on_metrics(enabled=False), on_metrics(time_constraints=[never]), on_event()):
+    for definition in (
+        metric_alarm(enabled=False),
+        metric_alarm(time_constraints=[never]),
+        event_alarm(),
+    ):
         site.create_alarm(definition)
     site.evaluate_alarms()
     assert metrics.asked == []
 
 
-def test_alarms_recover_after_the_clock_was_ahead(site: MeterSite, metrics: WatchedMetrics) -> None:
-    alarm, day_s = site.create_alarm(on_metrics()), 86_400
+def test_alarms_recover_after_the_clock_was_ahead(
+    site: TelemetryHarness, metrics: WatchedMetrics
+) -> None:
+    alarm, day_s = site.create_alarm(metric_alarm()), 86_400
     metrics.values = (10, 20)
     site.env.advance(day_s)
     assert look(site, alarm)["state"] == "ok"
@@ -145,7 +151,7 @@ def test_alarms_recover_after_the_clock_was_ahead(site: MeterSite, metrics: Watc
 
 
 def test_evaluator_survives_an_unexpected_error(
-    site: MeterSite, monkeypatch: pytest.MonkeyPatch
+    site: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looked = asyncio.Event()
 
@@ -167,23 +173,25 @@ def test_evaluator_survives_an_unexpected_error(
 
 
 def test_identical_queries_of_several_alarms_run_once(
-    site: MeterSite, metrics: WatchedMetrics
+    site: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """A scaling group typically has one alarm for high load and one for low load."""
-    high = site.create_alarm(on_metrics())
-    low = site.create_alarm(on_metrics({"comparison_operator": "lt"}))
+    high = site.create_alarm(metric_alarm())
+    low = site.create_alarm(metric_alarm({"comparison_operator": "lt"}))
     metrics.values = (60, 70)
     site.evaluate_alarms()
     assert len(metrics.asked) == 1
     assert [site.show_alarm(alarm)["state"] for alarm in (high, low)] == ["alarm", "ok"]
 
 
-def test_alarm_is_evaluated_by_only_one_process(site: MeterSite, metrics: WatchedMetrics) -> None:
+def test_alarm_is_evaluated_by_only_one_process(
+    site: TelemetryHarness, metrics: WatchedMetrics
+) -> None:
     """A second process finds nothing due.
 
     A slow evaluation does not overwrite a concurrent change.
     """
-    alarm = site.create_alarm(on_metrics())
+    alarm = site.create_alarm(metric_alarm())
     metrics.values, evaluated_counts = (60, 70), list[int]()
 
     async def meanwhile() -> None:
@@ -201,14 +209,14 @@ def test_alarm_is_evaluated_by_only_one_process(site: MeterSite, metrics: Watche
 
 
 def test_slow_alarms_delay_only_their_own_project(
-    site: MeterSite, metrics: WatchedMetrics, monkeypatch: pytest.MonkeyPatch
+    site: TelemetryHarness, metrics: WatchedMetrics, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Projects take turns, and alarms that were not started in time remain due."""
     monkeypatch.setattr(evaluator, "PASS_TIME_LIMIT_S", 0.3)
     monkeypatch.setattr(evaluator, "BATCH_SIZE", 20)
-    many = [site.create_alarm(on_metrics({"metrics": [metrics.add_metric()]})) for _ in range(40)]
+    many = [site.create_alarm(metric_alarm({"metrics": [metrics.add_metric()]})) for _ in range(40)]
     other_alarm = site.create_alarm(
-        on_metrics({"metrics": [metrics.add_metric("other")]}), who="other"
+        metric_alarm({"metrics": [metrics.add_metric("other")]}), who="other"
     )
 
     async def slowly() -> None:

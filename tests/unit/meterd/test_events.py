@@ -13,15 +13,15 @@ import sqlalchemy as sa
 
 from computed.db.servers import JOBS
 from core.sql import rows
-from core.sql.database import Changes, Connection, happened
+from core.sql.database import Changes, Connection, record_event
 from meterd.accounting import billable_resources
 from meterd.alarms import events, notifier
 from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.event import matches
 from meterd.alarms.event_types import KINDS
-from tests.support.alarm_definitions import on_event
+from tests.support.alarm_definitions import event_alarm
 from tests.support.compute_dependencies import IMAGE
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 from tests.support.webhook import Webhook
 
 EVENT = {
@@ -61,13 +61,13 @@ def test_all_conditions_must_hold(kind: str, query: list[Any], *, expected: bool
     assert matches({"event_type": kind, "query": query}, EVENT) is expected
 
 
-def test_server_state_change_raises_an_event_alarm(site: MeterSite) -> None:
+def test_server_state_change_raises_an_event_alarm(site: TelemetryHarness) -> None:
     """Only matching alarms in the server's project are raised."""
     server = site.boot()
     query = [condition("traits.instance_id", server["id"]), condition("traits.state", "stopped")]
     rule = {"event_type": "compute.instance.up*", "query": query}
-    same_project = site.create_alarm(on_event(event_rule=rule))
-    others = site.create_alarm(on_event(event_rule=rule), who="other")
+    same_project = site.create_alarm(event_alarm(event_rule=rule))
+    others = site.create_alarm(event_alarm(event_rule=rule), who="other")
     site.call("POST", f"/servers/{server['id']}/action", {"os-stop": None})
     site.run_until_idle()
     site.run(site.notices.run_until_idle())
@@ -77,10 +77,11 @@ def test_server_state_change_raises_an_event_alarm(site: MeterSite) -> None:
     assert site.show_alarm(others)["state"] == "insufficient data"
 
 
-def test_event_alarms_are_evaluated_after_the_servers_transaction(site: MeterSite) -> None:
+def test_event_alarms_are_evaluated_after_the_servers_transaction(site: TelemetryHarness) -> None:
     """The number of alarms does not delay the transaction, and each gets the event once."""
     event_alarms = [
-        site.create_alarm(on_event(name=str(number), repeat_actions=True)) for number in range(45)
+        site.create_alarm(event_alarm(name=str(number), repeat_actions=True))
+        for number in range(45)
     ]
     counted: list[int] = []
 
@@ -88,18 +89,18 @@ def test_event_alarms_are_evaluated_after_the_servers_transaction(site: MeterSit
         if "server" in changes:
             counted.append(await rows.count(db, events.TABLE, events.TABLE.c.state == "alarm"))
 
-    site.database.accounts.append(count)
+    site.database.accounting_hooks.append(count)
     try:
         site.boot()
     finally:
-        site.database.accounts.remove(count)
+        site.database.accounting_hooks.remove(count)
     assert set(counted) == {0}
     site.run(site.notices.run_until_idle())
     assert {site.show_alarm(alarm)["state"] for alarm in event_alarms} == {"alarm"}
 
 
 def test_event_alarm_failure_does_not_fail_the_server_operation(
-    site: MeterSite, monkeypatch: pytest.MonkeyPatch
+    site: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(*arguments: object) -> None:
         raise ValueError(arguments)
@@ -108,7 +109,7 @@ def test_event_alarm_failure_does_not_fail_the_server_operation(
     assert site.boot()["status"] == "ACTIVE"
 
 
-def was_raised(site: MeterSite, alarm: dict[str, Any]) -> bool:
+def was_raised(site: TelemetryHarness, alarm: dict[str, Any]) -> bool:
     """Return True if an alarm was raised since the last call, and reset it."""
     site.run_until_idle()
     site.run(site.notices.run_until_idle())
@@ -117,20 +118,20 @@ def was_raised(site: MeterSite, alarm: dict[str, Any]) -> bool:
     return is_raised
 
 
-def waiting(site: MeterSite, *types: str) -> dict[str, dict[str, Any]]:
+def waiting(site: TelemetryHarness, *types: str) -> dict[str, dict[str, Any]]:
     """Create one alarm for each event type."""
     return {
-        event_type: site.create_alarm(on_event(event_rule={"event_type": event_type}))
+        event_type: site.create_alarm(event_alarm(event_rule={"event_type": event_type}))
         for event_type in types
     }
 
 
-def raised(site: MeterSite, alarms_by_type: dict[str, dict[str, Any]]) -> list[str]:
+def raised(site: TelemetryHarness, alarms_by_type: dict[str, dict[str, Any]]) -> list[str]:
     """Return the event types whose alarms were raised since the last call."""
     return [name for name, alarm in alarms_by_type.items() if was_raised(site, alarm)]
 
 
-def test_each_server_action_emits_its_event(site: MeterSite) -> None:
+def test_each_server_action_emits_its_event(site: TelemetryHarness) -> None:
     actions = {"os-stop": "power_off", "os-start": "power_on", "pause": "pause"}
     names = ("create", *actions.values(), "delete")
     alarms_by_type = waiting(site, *(f"compute.instance.{name}.end" for name in names))
@@ -143,12 +144,14 @@ def test_each_server_action_emits_its_event(site: MeterSite) -> None:
     assert raised(site, alarms_by_type) == ["compute.instance.delete.end"]
 
 
-def test_volumes_and_snapshots_emit_events_including_deletion(site: MeterSite) -> None:
+def test_volumes_and_snapshots_emit_events_including_deletion(site: TelemetryHarness) -> None:
     alarms_by_type = waiting(
         site, "volume.create.end", "volume.resize.*", "snapshot.c*", "*.delete.end"
     )
     query = [condition("traits.size", "2", kind="integer"), condition("traits.display_name", "v")]
-    gone = site.create_alarm(on_event(event_rule={"event_type": "volume.delete.*", "query": query}))
+    gone = site.create_alarm(
+        event_alarm(event_rule={"event_type": "volume.delete.*", "query": query})
+    )
 
     def request(method: str, path: str, body: Any = None) -> Any:
         reply = site.call(method, f"/v3{path}", body, prefix="/volume")
@@ -173,16 +176,16 @@ def test_every_trait_maps_to_a_column_of_its_resource() -> None:
         assert {column_path.partition(".")[0] for column_path in kind.traits.values()} <= columns
 
 
-def test_rolled_back_event_is_not_emitted(site: MeterSite) -> None:
+def test_rolled_back_event_is_not_emitted(site: TelemetryHarness) -> None:
     """The event is dropped even though the enclosing transaction commits."""
     (alarm,) = waiting(site, "floatingip.*").values()
     row = {"id": "one", "project_id": alarm["project_id"]}
 
     async def work(*, fails: bool) -> None:
-        async with site.database.together():
+        async with site.database.shared_transaction():
             with contextlib.suppress(ValueError):
                 async with site.database.write() as db:
-                    happened(db, "floating_ip", "delete", row)
+                    record_event(db, "floating_ip", "delete", row)
                     if fails:
                         raise ValueError
 
@@ -191,8 +194,8 @@ def test_rolled_back_event_is_not_emitted(site: MeterSite) -> None:
         assert was_raised(site, alarm) is not fails
 
 
-def test_unsupported_event_type_is_rejected_with_a_reason(site: MeterSite) -> None:
-    definition = on_event(event_rule={"event_type": "share.create.*"})
+def test_unsupported_event_type_is_rejected_with_a_reason(site: TelemetryHarness) -> None:
+    definition = event_alarm(event_rule={"event_type": "share.create.*"})
     reply = site.alarming("POST", "/v2/alarms", definition)
     message = reply.body["error_message"]["faultstring"]
     assert (reply.status, "share.create.*" in message, "volume.create.end" in message) == (
@@ -211,10 +214,10 @@ def test_unsupported_event_type_is_rejected_with_a_reason(site: MeterSite) -> No
     ],
 )
 def test_alarm_that_can_never_match_reports_it_in_its_reason(
-    site: MeterSite, rule: dict[str, Any], reason: str
+    site: TelemetryHarness, rule: dict[str, Any], reason: str
 ) -> None:
     """The reason is cleared when the rule is fixed, and returns if the rule breaks again."""
-    alarm = site.create_alarm(on_event(event_rule=rule))
+    alarm = site.create_alarm(event_alarm(event_rule=rule))
     path = f"/v2/alarms/{alarm['alarm_id']}"
 
     def after_a_look() -> str:
@@ -224,15 +227,15 @@ def test_alarm_that_can_never_match_reports_it_in_its_reason(
 
     assert alarm["state_reason"] == "Not evaluated yet"
     assert after_a_look().endswith(reason)
-    assert site.alarming("PUT", path, on_event()).body["state_reason"] == "Not evaluated yet"
+    assert site.alarming("PUT", path, event_alarm()).body["state_reason"] == "Not evaluated yet"
     assert after_a_look() == "Not evaluated yet"
-    site.alarming("PUT", path, on_event(event_rule=rule))
+    site.alarming("PUT", path, event_alarm(event_rule=rule))
     assert after_a_look().endswith(reason)
     site.env.advance(60)
     assert site.run(Evaluator(site.meterd).evaluate_due()) == 0
 
 
-def test_load_balancer_alarm_reports_that_the_pool_is_missing(site: MeterSite) -> None:
+def test_load_balancer_alarm_reports_that_the_pool_is_missing(site: TelemetryHarness) -> None:
     """Aodh behaves the same way without Octavia."""
     kind, rule = "loadbalancer_member_health", {"stack_id": "s", "autoscaling_group_id": "g"}
     definition = {"name": "a", "type": kind, f"{kind}_rule": rule}
@@ -250,9 +253,11 @@ SERVER = "compute.instance."
 class Listener:
     """A separate cloud with an alarm whose webhook receives every event of a project."""
 
-    def __init__(self, site: MeterSite, webhook: Webhook) -> None:
+    def __init__(self, site: TelemetryHarness, webhook: Webhook) -> None:
         self.site, self.webhook = site, webhook
-        self.alarm = site.create_alarm(on_event(repeat_actions=True, alarm_actions=[webhook.url]))
+        self.alarm = site.create_alarm(
+            event_alarm(repeat_actions=True, alarm_actions=[webhook.url])
+        )
 
     def request(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
         """Send a request that must succeed. `path` starts with the service prefix."""
@@ -281,7 +286,7 @@ class Listener:
 @pytest.fixture
 def listener(tmp_path: Path) -> Iterator[Listener]:
     with (
-        contextlib.closing(MeterSite(tmp_path)) as site,
+        contextlib.closing(TelemetryHarness(tmp_path)) as site,
         contextlib.closing(Webhook(site.loop)) as webhook,
     ):
         yield Listener(site, webhook)
@@ -439,7 +444,7 @@ def test_event_storm_is_bounded_and_the_loss_is_recorded(
 
     async def storm() -> None:
         async with site.database.write() as db:
-            for _ in range(notifier.WAITING_MAX + 3):
+            for _ in range(notifier.PENDING_MAX + 3):
                 alarms = await rows.fetch_all(db, sa.select(events.TABLE))
                 await events.fire_matching_alarms(
                     db, site.meterd, alarms, EVENT, site.meterd.now_us()
@@ -448,5 +453,5 @@ def test_event_storm_is_bounded_and_the_loss_is_recorded(
     for count in (1, 2):
         site.env.advance(61 - site.meterd.now_us() / 1e6 % 60)
         site.run(storm())
-        assert len(listener.events()) == notifier.WAITING_MAX
+        assert len(listener.events()) == notifier.PENDING_MAX
         assert losses(listener) == [listener.webhook.url] * count

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from meterd.promql import range_functions
-from meterd.promql.aggregation import aggregated
+from meterd.promql.aggregation import aggregate
 from meterd.promql.vector import Row
 
 CASES = [
@@ -52,7 +52,7 @@ def over_last(function: str, values: list[float], count: int) -> float:
     window = range_functions.windows_of(samples, end, (count - 1) * 1000, end)
     arguments = [np.array([0.5])] if function == "quantile_over_time" else []
     with np.errstate(all="ignore"):
-        ((result, _),) = range_functions.in_slices(function, window, *arguments)
+        ((result, _),) = range_functions.apply_in_slices(function, window, *arguments)
     return float(result[0])
 
 
@@ -62,7 +62,7 @@ def test_aggregation_and_range_function(
 ) -> None:
     absent = Row({}, np.array([7.0]), np.array([False]))
     with np.errstate(all="ignore"):
-        (row,) = aggregated(
+        (row,) = aggregate(
             operator, [absent, *rows_of(values)], None, np.array([0.5]), without=False
         )
     np.testing.assert_equal(row.values[0], expected)
@@ -72,7 +72,7 @@ def test_aggregation_and_range_function(
 
 @pytest.mark.parametrize(("operator", "value"), [("topk", -inf), ("bottomk", inf)])
 def test_nan_ranks_behind_infinity(operator: str, value: float) -> None:
-    (row,) = aggregated(operator, rows_of([nan, value]), None, np.array([1.0]), without=False)
+    (row,) = aggregate(operator, rows_of([nan, value]), None, np.array([1.0]), without=False)
     assert row.values[0] == value
 
 

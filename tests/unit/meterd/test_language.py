@@ -8,9 +8,15 @@ import pytest
 
 from core.errors import Refused
 from meterd.metrics.archive_policy import methods_of, span_of
-from meterd.metrics.filter_parser import tree_of
-from meterd.metrics.operations import lists_of
-from meterd.metrics.times import SECOND_NS, instant_ns, instant_text, span_ns, span_text
+from meterd.metrics.filter_parser import parse_filter
+from meterd.metrics.operations import parse_s_expression
+from meterd.metrics.times import (
+    SECOND_NS,
+    format_timespan,
+    format_timestamp,
+    parse_timespan,
+    parse_timestamp,
+)
 
 NOW_NS = 1_600_000_000 * SECOND_NS
 
@@ -25,7 +31,7 @@ NOW_NS = 1_600_000_000 * SECOND_NS
     ],
 )
 def test_timestamps_are_parsed(given: Any, seconds: float) -> None:
-    assert instant_ns(given, NOW_NS) == int(seconds * SECOND_NS)
+    assert parse_timestamp(given, NOW_NS) == int(seconds * SECOND_NS)
 
 
 @pytest.mark.parametrize(
@@ -34,7 +40,7 @@ def test_timestamps_are_parsed(given: Any, seconds: float) -> None:
 )
 def test_invalid_timestamps_are_rejected(given: Any) -> None:
     with pytest.raises(ValueError, match=r"\w+"):
-        instant_ns(given, NOW_NS)
+        parse_timestamp(given, NOW_NS)
 
 
 @pytest.mark.parametrize(
@@ -51,18 +57,18 @@ def test_invalid_timestamps_are_rejected(given: Any) -> None:
     ],
 )
 def test_timespans_are_parsed(given: Any, seconds: float) -> None:
-    assert span_ns(given) == int(seconds * SECOND_NS)
+    assert parse_timespan(given) == int(seconds * SECOND_NS)
 
 
 @pytest.mark.parametrize("given", [0, -1, "", "5 shenanigans", "1h x", "9" * 99, None, "inf"])
 def test_invalid_timespans_are_rejected(given: Any) -> None:
     with pytest.raises(ValueError, match=r"\w+"):
-        span_ns(given)
+        parse_timespan(given)
 
 
 def test_times_are_formatted_as_in_gnocchi() -> None:
-    assert instant_text(1388714522_000_000) == "2014-01-03T02:02:02+00:00"
-    assert span_text(2_592_300 * SECOND_NS) == "30 days, 0:05:00"
+    assert format_timestamp(1388714522_000_000) == "2014-01-03T02:02:02+00:00"
+    assert format_timespan(2_592_300 * SECOND_NS) == "30 days, 0:05:00"
 
 
 @pytest.mark.parametrize(
@@ -81,7 +87,7 @@ def test_times_are_formatted_as_in_gnocchi() -> None:
     ],
 )
 def test_filters_are_parsed(line: str, tree: Any) -> None:
-    assert tree_of(line) == tree
+    assert parse_filter(line) == tree
 
 
 @pytest.mark.parametrize(
@@ -90,12 +96,12 @@ def test_filters_are_parsed(line: str, tree: Any) -> None:
 )
 def test_invalid_filters_are_rejected(line: str) -> None:
     with pytest.raises(Refused, match="Invalid filter"):
-        tree_of(line)
+        parse_filter(line)
 
 
 def test_operation_strings_are_parsed_into_nested_lists() -> None:
     text = "(+ 1 (metric ('cpu util' mean) (b max)))"
-    assert lists_of(text) == ["+", "1", ["metric", ["cpu util", "mean"], ["b", "max"]]]
+    assert parse_s_expression(text) == ["+", "1", ["metric", ["cpu util", "mean"], ["b", "max"]]]
 
 
 def test_two_of_granularity_points_and_timespan_define_a_span() -> None:

@@ -7,33 +7,33 @@ from typing import Any
 import pytest
 
 from meterd.metrics.app import sweep
-from tests.support.gnocchi_harness import GnocchiSite
+from tests.support.gnocchi_harness import GnocchiHarness
 
 MINUTE = {"name": "minute", "definition": [{"granularity": "1 minute", "points": 3}]}
 FOUR = [{"timestamp": f"2020-01-01T00:0{number}:30", "value": number} for number in range(4)]
 
 
 @pytest.fixture(autouse=True)
-def policy(metric: GnocchiSite) -> None:
+def policy(metric: GnocchiHarness) -> None:
     """Create the archive policy that all metrics in this module use."""
     assert metric.call_api("POST", "/archive_policy", MINUTE, who="root").status == 201
 
 
-def create_metric(metric: GnocchiSite, who: str = "ann", **more: Any) -> str:
+def create_metric(metric: GnocchiHarness, who: str = "ann", **more: Any) -> str:
     reply = metric.call_api("POST", "/metric", {"archive_policy_name": "minute", **more}, who=who)
     assert reply.status == 201, reply
     return str(reply.body["id"])
 
 
-def measure(metric: GnocchiSite, name: str, measures: Any = FOUR, who: str = "ann") -> int:
+def measure(metric: GnocchiHarness, name: str, measures: Any = FOUR, who: str = "ann") -> int:
     return metric.call_api("POST", f"/metric/{name}/measures", measures, who=who).status
 
 
-def values(metric: GnocchiSite, name: str, query: str = "") -> list[float]:
+def values(metric: GnocchiHarness, name: str, query: str = "") -> list[float]:
     return [point[2] for point in metric.call_api("GET", f"/metric/{name}/measures{query}").body]
 
 
-def test_measures_are_readable_immediately_after_writing(metric: GnocchiSite) -> None:
+def test_measures_are_readable_immediately_after_writing(metric: GnocchiHarness) -> None:
     name = create_metric(metric)
     assert measure(metric, name) == 202
     points = metric.call_api("GET", f"/metric/{name}/measures").body
@@ -41,7 +41,7 @@ def test_measures_are_readable_immediately_after_writing(metric: GnocchiSite) ->
     assert [point[2] for point in points] == [1, 2, 3]
 
 
-def test_extending_a_policy_reveals_older_points(metric: GnocchiSite) -> None:
+def test_extending_a_policy_reveals_older_points(metric: GnocchiHarness) -> None:
     name = create_metric(metric)
     measure(metric, name)
     longer = {"definition": [{"granularity": 60, "points": 9}]}
@@ -49,14 +49,14 @@ def test_extending_a_policy_reveals_older_points(metric: GnocchiSite) -> None:
     assert values(metric, name) == [0, 1, 2, 3]
 
 
-def test_resending_measures_is_idempotent(metric: GnocchiSite) -> None:
+def test_resending_measures_is_idempotent(metric: GnocchiHarness) -> None:
     name = create_metric(metric)
     measure(metric, name)
     measure(metric, name)
     assert values(metric, name, "?aggregation=count") == [1, 1, 1]
 
 
-def test_other_projects_cannot_read_write_or_list_a_metric(metric: GnocchiSite) -> None:
+def test_other_projects_cannot_read_write_or_list_a_metric(metric: GnocchiHarness) -> None:
     name = create_metric(metric)
     assert measure(metric, name, who="eve") == 403
     assert metric.call_api("GET", f"/metric/{name}/measures", who="eve").status == 403
@@ -70,7 +70,7 @@ def test_other_projects_cannot_read_write_or_list_a_metric(metric: GnocchiSite) 
     )
 
 
-def test_resource_owner_can_read_its_metrics(metric: GnocchiSite) -> None:
+def test_resource_owner_can_read_its_metrics(metric: GnocchiHarness) -> None:
     resource = {"id": "x", "project_id": "of-bob", "metrics": {"cpu": {}}}
     resource = metric.call_api("POST", "/resource/generic", resource, who="root").body
     name = resource["metrics"]["cpu"]
@@ -79,14 +79,14 @@ def test_resource_owner_can_read_its_metrics(metric: GnocchiSite) -> None:
     assert measure(metric, name, who="bob") == 403
 
 
-def test_deleting_a_metric_deletes_its_points(metric: GnocchiSite) -> None:
+def test_deleting_a_metric_deletes_its_points(metric: GnocchiHarness) -> None:
     name = create_metric(metric)
     measure(metric, name)
     assert metric.call_api("DELETE", f"/metric/{name}").status == 204
     assert metric.run(metric.points.metric_ids()) == []
 
 
-def test_points_orphaned_by_a_crash_are_swept(metric: GnocchiSite) -> None:
+def test_points_orphaned_by_a_crash_are_swept(metric: GnocchiHarness) -> None:
     live, lost = create_metric(metric), create_metric(metric)
     for name in (live, lost):
         measure(metric, name)
@@ -97,7 +97,7 @@ def test_points_orphaned_by_a_crash_are_swept(metric: GnocchiSite) -> None:
     assert metric.run(metric.points.metric_ids()) == [live]
 
 
-def test_batch_creates_missing_metrics_on_request(metric: GnocchiSite) -> None:
+def test_batch_creates_missing_metrics_on_request(metric: GnocchiHarness) -> None:
     metric.call_api("POST", "/resource/generic", {"id": "x"})
     body = {"x": {"cpu": {"archive_policy_name": "minute", "measures": FOUR}}}
     path = "/batch/resources/metrics/measures"
@@ -106,7 +106,7 @@ def test_batch_creates_missing_metrics_on_request(metric: GnocchiSite) -> None:
     assert len(metric.call_api("GET", "/resource/generic/x/metric/cpu/measures").body) == 3
 
 
-def test_metrics_cannot_be_added_to_another_projects_resource(metric: GnocchiSite) -> None:
+def test_metrics_cannot_be_added_to_another_projects_resource(metric: GnocchiHarness) -> None:
     resource_id = metric.call_api("POST", "/resource/generic", {"id": "x"}).body["id"]
     path = "/batch/resources/metrics/measures?create_metrics=true"
     assert metric.call_api("POST", path, {resource_id: {"cpu": FOUR}}, who="eve").status == 403
@@ -120,7 +120,7 @@ def test_metrics_cannot_be_added_to_another_projects_resource(metric: GnocchiSit
     assert metric.call_api("POST", "/metric", metric_body, who="eve").status == 403
 
 
-def test_another_projects_metric_cannot_be_attached_to_a_resource(metric: GnocchiSite) -> None:
+def test_another_projects_metric_cannot_be_attached_to_a_resource(metric: GnocchiHarness) -> None:
     body = {"id": "x", "metrics": {"cpu": create_metric(metric)}}
     assert metric.call_api("POST", "/resource/generic", body, who="eve").status == 400
 
@@ -138,18 +138,18 @@ def test_another_projects_metric_cannot_be_attached_to_a_resource(metric: Gnocch
         [[1, 1]],
     ],
 )
-def test_invalid_measures_are_rejected(metric: GnocchiSite, measures: Any) -> None:
+def test_invalid_measures_are_rejected(metric: GnocchiHarness, measures: Any) -> None:
     assert measure(metric, create_metric(metric), measures) == 400
 
 
-def test_archive_policy_in_use_cannot_be_deleted(metric: GnocchiSite) -> None:
+def test_archive_policy_in_use_cannot_be_deleted(metric: GnocchiHarness) -> None:
     name = create_metric(metric)
     assert metric.call_api("DELETE", "/archive_policy/minute", who="root").status == 400
     metric.call_api("DELETE", f"/metric/{name}")
     assert metric.call_api("DELETE", "/archive_policy/minute", who="root").status == 204
 
 
-def test_errors_are_html_for_clients_that_accept_html(metric: GnocchiSite) -> None:
+def test_errors_are_html_for_clients_that_accept_html(metric: GnocchiHarness) -> None:
     rule_body = {"name": "<b>"}
     page = metric.call_api(
         "POST", "/archive_policy_rule", rule_body, who="root", accept="text/html"
@@ -159,14 +159,14 @@ def test_errors_are_html_for_clients_that_accept_html(metric: GnocchiSite) -> No
     assert b"Archive policy &lt;b&gt; does not exist" in gone.raw
 
 
-def test_batch_with_two_spellings_of_a_metric_id_is_rejected(metric: GnocchiSite) -> None:
+def test_batch_with_two_spellings_of_a_metric_id_is_rejected(metric: GnocchiHarness) -> None:
     """Two spellings of one ID would give two lists, and one of them would be lost."""
     name = create_metric(metric)
     body = {name: FOUR, name.upper(): FOUR}
     assert metric.call_api("POST", "/batch/metrics/measures", body).status == 400
 
 
-def test_search_conditions_are_limited_to_the_database_maximum(metric: GnocchiSite) -> None:
+def test_search_conditions_are_limited_to_the_database_maximum(metric: GnocchiHarness) -> None:
     def search(count: int) -> int:
         conditions = [{"=": {"user_id": str(number)}} for number in range(count)]
         return metric.call_api("POST", "/search/resource/generic", {"or": conditions}).status

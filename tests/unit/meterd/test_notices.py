@@ -12,11 +12,11 @@ import pytest
 
 from core.errors import Unavailable
 from meterd.alarms.notifier import NOT_ALLOWED
-from tests.support.alarm_definitions import on_metrics
+from tests.support.alarm_definitions import metric_alarm
 from tests.support.compute_dependencies import IMAGE, NETWORK
 from tests.support.compute_harness import PROJECTS
 from tests.support.orchestration_harness import resource, template_of
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 from tests.support.webhook import Webhook
 
@@ -24,25 +24,25 @@ HIGH, LOW = (60, 70), (10, 20)
 
 
 @pytest.fixture
-def webhook(site: MeterSite) -> Iterator[Webhook]:
+def webhook(site: TelemetryHarness) -> Iterator[Webhook]:
     """A webhook server that records the notifications it receives."""
     server = Webhook(site.loop)
     yield server
     server.close()
 
 
-def failures(site: MeterSite, alarm: dict[str, Any]) -> list[Any]:
+def failures(site: TelemetryHarness, alarm: dict[str, Any]) -> list[Any]:
     """Return the failed actions recorded in an alarm's history."""
     history = site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}/history").body
     return [json.loads(change["detail"]) for change in history if change["type"] == "action failed"]
 
 
 def test_webhook_is_notified_of_a_state_change(
-    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
+    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """The notification is sent once, with Aodh's payload."""
     url = f"{webhook.url}/up?a=b"
-    alarm = site.create_alarm(on_metrics(alarm_actions=[url], severity="critical"))
+    alarm = site.create_alarm(metric_alarm(alarm_actions=[url], severity="critical"))
     metrics.values = HIGH
     site.evaluate_alarms()
     site.evaluate_alarms()
@@ -62,9 +62,9 @@ def test_webhook_is_notified_of_a_state_change(
 
 
 def test_repeating_alarm_notifies_every_minute(
-    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
+    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
-    site.create_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
+    site.create_alarm(metric_alarm(alarm_actions=[webhook.url], repeat_actions=True))
     metrics.values = HIGH
     for _ in range(3):
         site.evaluate_alarms()
@@ -76,10 +76,10 @@ def test_repeating_alarm_notifies_every_minute(
 
 
 def test_only_the_failed_webhook_is_retried(
-    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
+    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     urls = [f"{webhook.url}/a", f"{webhook.url}/b"]
-    site.create_alarm(on_metrics(alarm_actions=urls))
+    site.create_alarm(metric_alarm(alarm_actions=urls))
     metrics.values, webhook.statuses = HIGH, [503, 200]
     site.evaluate_alarms()
     site.evaluate_alarms()
@@ -87,10 +87,10 @@ def test_only_the_failed_webhook_is_retried(
 
 
 def test_undeliverable_notification_is_eventually_abandoned(
-    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
+    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """No repeat notifications are queued while the first one is being retried."""
-    alarm = site.create_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
+    alarm = site.create_alarm(metric_alarm(alarm_actions=[webhook.url], repeat_actions=True))
     metrics.values, webhook.statuses = HIGH, [503] * 100
     for _ in range(5):
         site.evaluate_alarms()
@@ -102,11 +102,11 @@ def test_undeliverable_notification_is_eventually_abandoned(
 
 
 def test_notifications_are_delivered_in_order(
-    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
+    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """Each notification waits until the previous one has been delivered."""
     urls = [webhook.url]
-    site.create_alarm(on_metrics(alarm_actions=urls, ok_actions=urls))
+    site.create_alarm(metric_alarm(alarm_actions=urls, ok_actions=urls))
     webhook.statuses = [503]
     for values in (HIGH, LOW):
         metrics.values = values
@@ -116,10 +116,10 @@ def test_notifications_are_delivered_in_order(
 
 
 def test_webhook_redirects_are_not_followed(
-    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
+    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """A redirect counts as a final response, so it is neither followed nor retried."""
-    alarm = site.create_alarm(on_metrics(alarm_actions=[webhook.url]))
+    alarm = site.create_alarm(metric_alarm(alarm_actions=[webhook.url]))
     metrics.values, webhook.statuses = HIGH, [302]
     site.evaluate_alarms()
     site.evaluate_alarms()
@@ -128,7 +128,7 @@ def test_webhook_redirects_are_not_followed(
 
 
 def test_host_name_resolving_to_a_private_address_is_blocked(
-    site: MeterSite,
+    site: TelemetryHarness,
     metrics: WatchedMetrics,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -139,7 +139,7 @@ def test_host_name_resolving_to_a_private_address_is_blocked(
         del host
         return [(2, 1, 6, "", ("10.0.0.1", port))]
 
-    alarm = site.create_alarm(on_metrics(alarm_actions=["http://no.where/"]))
+    alarm = site.create_alarm(metric_alarm(alarm_actions=["http://no.where/"]))
     monkeypatch.setattr(site.loop, "getaddrinfo", getaddrinfo, raising=False)
     metrics.values = HIGH
     with caplog.at_level(logging.WARNING):
@@ -149,10 +149,10 @@ def test_host_name_resolving_to_a_private_address_is_blocked(
 
 
 def test_webhook_allow_list_changes_apply_without_a_restart(
-    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
+    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """After a network is forbidden again, a repeating alarm records one failure."""
-    definition = on_metrics(alarm_actions=[webhook.url], repeat_actions=True)
+    definition = metric_alarm(alarm_actions=[webhook.url], repeat_actions=True)
     site.choose("")
     assert site.alarming("POST", "/v2/alarms", definition).status == 400
     site.choose("webhooks: {allow: [127.0.0.0/8]}")
@@ -167,14 +167,14 @@ def test_webhook_allow_list_changes_apply_without_a_restart(
 
 
 def test_alarm_notifies_on_losing_and_regaining_its_data(
-    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
+    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """Each transition is sent once, however long the outage.
 
     The alarm is sent again because the state in between is unknown.
     """
     urls = [webhook.url]
-    site.create_alarm(on_metrics(alarm_actions=urls, insufficient_data_actions=urls))
+    site.create_alarm(metric_alarm(alarm_actions=urls, insufficient_data_actions=urls))
     metrics.values = HIGH
     for failure in (
         None,
@@ -193,10 +193,10 @@ def test_alarm_notifies_on_losing_and_regaining_its_data(
 
 
 def test_log_action_writes_a_log_line(
-    site: MeterSite, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
+    site: TelemetryHarness, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
 ) -> None:
     rule = {"metrics": [metrics.add_metric("admin")]}
-    site.create_alarm(on_metrics(rule, alarm_actions=["log://"]), who="admin")
+    site.create_alarm(metric_alarm(rule, alarm_actions=["log://"]), who="admin")
     metrics.values = HIGH
     with caplog.at_level(logging.INFO):
         site.evaluate_alarms()
@@ -221,18 +221,18 @@ def group(**alarms: Any) -> dict[str, Any]:
     )
 
 
-def by_right(site: MeterSite, name: str) -> str:
+def by_right(site: TelemetryHarness, name: str) -> str:
     """Return the authenticated `trust+http` signal URL of a scaling policy."""
     path = f"/orchestration/v1/{PROJECTS['demo']}{site.path()}/resources/{name}/signal"
     return f"trust+http://cloud.test:5000{path}"
 
 
 def test_scaling_policy_is_signalled_as_the_alarms_owner(
-    site: MeterSite, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
+    site: TelemetryHarness, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Signals are rejected once the owner has left the project."""
     site.make(group())
-    alarm = site.create_alarm(on_metrics(alarm_actions=[by_right(site, "up")]))
+    alarm = site.create_alarm(metric_alarm(alarm_actions=[by_right(site, "up")]))
     metrics.values = HIGH
     site.evaluate_alarms()
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
@@ -256,7 +256,9 @@ def alarm_of(policy: str, comparison: str) -> dict[str, Any]:
     return resource(kind, **rule, alarm_actions=actions, evaluation_periods=2)
 
 
-def test_stack_scales_up_and_down_with_its_load(site: MeterSite, metrics: WatchedMetrics) -> None:
+def test_stack_scales_up_and_down_with_its_load(
+    site: TelemetryHarness, metrics: WatchedMetrics
+) -> None:
     """One template runs real servers on fake hosts. Deleting the stack deletes the alarms."""
     site.make(group(high=alarm_of("up", "gt"), low=alarm_of("down", "lt")))
     assert site.told() == {"size": 1}

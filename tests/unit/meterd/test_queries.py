@@ -131,7 +131,7 @@ def test_slicing_windows_does_not_change_the_result(name: str) -> None:
     )
     count = {"holt_winters": 2, "predict_linear": 1, "quantile_over_time": 1}.get(name, 0)
     numbers = [np.linspace(0.1, 0.9, len(steps))] * count
-    parts = list(range_functions.in_slices(name, all_windows, *numbers))
+    parts = list(range_functions.apply_in_slices(name, all_windows, *numbers))
     assert len(parts) > 2
     for at, expected in enumerate(range_functions.FUNCTIONS[name](all_windows, *numbers)):
         assert np.array_equal(np.concatenate([part[at] for part in parts]), expected)

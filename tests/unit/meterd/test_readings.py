@@ -104,7 +104,7 @@ def test_outbox_survives_a_restart(tmp_path: Path) -> None:
     outbox.remove(1)
     again = Outbox(tmp_path, 1)
     assert (again.number, again.digest) == (3, outbox.digest)
-    assert again.first() == outbox.first() != None  # noqa: E711
+    assert again.oldest() == outbox.oldest() != None  # noqa: E711
 
 
 def test_chain_continues_after_the_outbox_is_emptied(tmp_path: Path) -> None:
@@ -113,7 +113,7 @@ def test_chain_continues_after_the_outbox_is_emptied(tmp_path: Path) -> None:
         outbox.add(signed(outbox))
         outbox.remove(number)
     again = Outbox(tmp_path, 1)
-    assert (again.number, again.digest, again.first()) == (2, outbox.digest, None)
+    assert (again.number, again.digest, again.oldest()) == (2, outbox.digest, None)
     again.add(signed(again))
     assert [path.name for path in tmp_path.iterdir()] == ["000000000003"]
 
@@ -121,10 +121,10 @@ def test_chain_continues_after_the_outbox_is_emptied(tmp_path: Path) -> None:
 def test_full_outbox_drops_its_oldest_batch(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path, 1)
     outbox.number = 7
-    outbox._bytes = dict.fromkeys(range(8 - BATCHES_MAX, 8), 1)
+    outbox._sizes = dict.fromkeys(range(8 - BATCHES_MAX, 8), 1)
     outbox.add(signed(outbox))
-    assert len(outbox._bytes) == BATCHES_MAX
-    assert 8 - BATCHES_MAX not in outbox._bytes
+    assert len(outbox._sizes) == BATCHES_MAX
+    assert 8 - BATCHES_MAX not in outbox._sizes
 
 
 def test_lost_batch_file_does_not_block_the_outbox(tmp_path: Path) -> None:
@@ -132,7 +132,7 @@ def test_lost_batch_file_does_not_block_the_outbox(tmp_path: Path) -> None:
     for raw in (b"one", b"two", b"three"):
         outbox.add(raw)
     (tmp_path / f"{1:012}").unlink()
-    assert outbox.first() == (2, b"two")
+    assert outbox.oldest() == (2, b"two")
     last = tmp_path / f"{3:012}"
     last.unlink()
     last.symlink_to(tmp_path / "nowhere" / "x")

@@ -9,13 +9,13 @@ from typing import Any
 from core.sql import rows
 from meterd import tables
 from meterd.metrics import quota
-from tests.support.gnocchi_harness import GnocchiSite
+from tests.support.gnocchi_harness import GnocchiHarness
 
 VOLUME = {"display_name": "disk", "volume_type": "fast"}
 
 
 def create_volume_resource(
-    metric: GnocchiSite, name: str = "one", who: str = "ann", **more: Any
+    metric: GnocchiHarness, name: str = "one", who: str = "ann", **more: Any
 ) -> Any:
     reply = metric.call_api("POST", "/resource/volume", {"id": name, **VOLUME, **more}, who=who)
     assert reply.status == 201, reply
@@ -26,13 +26,13 @@ def names(reply: Any) -> list[str]:
     return sorted(resource["original_resource_id"] for resource in reply.body)
 
 
-def test_non_uuid_name_maps_to_a_different_id_for_each_user(metric: GnocchiSite) -> None:
+def test_non_uuid_name_maps_to_a_different_id_for_each_user(metric: GnocchiHarness) -> None:
     created = create_volume_resource(metric)
     assert metric.call_api("GET", "/resource/volume/one").body["id"] == created["id"]
     assert create_volume_resource(metric, who="bob")["id"] != created["id"]
 
 
-def test_update_keeps_the_previous_revision(metric: GnocchiSite) -> None:
+def test_update_keeps_the_previous_revision(metric: GnocchiHarness) -> None:
     create_volume_resource(metric)
     metric.call_api("PATCH", "/resource/volume/one", {"volume_type": "slow"})
     metric.call_api("PATCH", "/resource/volume/one", {"volume_type": "slow"})
@@ -41,7 +41,7 @@ def test_update_keeps_the_previous_revision(metric: GnocchiSite) -> None:
     assert history[0]["revision_end"] == history[1]["revision_start"]
 
 
-def test_resource_is_visible_only_to_its_project(metric: GnocchiSite) -> None:
+def test_resource_is_visible_only_to_its_project(metric: GnocchiHarness) -> None:
     create_volume_resource(metric, "for-bob", who="root", project_id="of-bob")
     create_volume_resource(metric, "for-nobody")
     assert names(metric.call_api("GET", "/resource/volume", who="bob")) == ["for-bob"]
@@ -53,7 +53,7 @@ def test_resource_is_visible_only_to_its_project(metric: GnocchiSite) -> None:
     assert names(search_reply) == ["for-bob"]
 
 
-def test_owning_project_may_read_but_not_modify(metric: GnocchiSite) -> None:
+def test_owning_project_may_read_but_not_modify(metric: GnocchiHarness) -> None:
     path = (
         f"/resource/volume/{create_volume_resource(metric, who='root', project_id='of-bob')['id']}"
     )
@@ -63,7 +63,7 @@ def test_owning_project_may_read_but_not_modify(metric: GnocchiSite) -> None:
     assert metric.call_api("GET", path, who="eve").status == 403
 
 
-def test_bulk_delete_removes_only_the_callers_resources(metric: GnocchiSite) -> None:
+def test_bulk_delete_removes_only_the_callers_resources(metric: GnocchiHarness) -> None:
     create_volume_resource(metric, "mine")
     create_volume_resource(metric, "measured", who="root", project_id="of-ann")
     query = {"like": {"display_name": "di%"}}
@@ -72,7 +72,7 @@ def test_bulk_delete_removes_only_the_callers_resources(metric: GnocchiSite) -> 
     assert names(metric.call_api("GET", "/resource/volume")) == ["measured"]
 
 
-def test_resource_cannot_be_assigned_to_another_project(metric: GnocchiSite) -> None:
+def test_resource_cannot_be_assigned_to_another_project(metric: GnocchiHarness) -> None:
     create_volume_resource(metric)
     other_project = {"project_id": "of-bob"}
     assert metric.call_api("POST", "/resource/volume", {"id": "x", **other_project}).status == 403
@@ -80,14 +80,14 @@ def test_resource_cannot_be_assigned_to_another_project(metric: GnocchiSite) -> 
     assert metric.call_api("PATCH", "/resource/volume/one", {"project_id": "of-ann"}).status == 200
 
 
-def test_empty_query_deletes_nothing(metric: GnocchiSite) -> None:
+def test_empty_query_deletes_nothing(metric: GnocchiHarness) -> None:
     create_volume_resource(metric)
     assert metric.call_api("DELETE", "/resource/volume").status == 400
     assert metric.call_api("DELETE", "/resource/volume", {}).status == 400
     assert len(metric.call_api("GET", "/resource/volume").body) == 1
 
 
-def test_etag_conditions_apply_to_the_version_that_was_read(metric: GnocchiSite) -> None:
+def test_etag_conditions_apply_to_the_version_that_was_read(metric: GnocchiHarness) -> None:
     create_volume_resource(metric)
     tag = metric.call_api("GET", "/resource/volume/one").headers["etag"]
     change = {"display_name": "x"}
@@ -96,7 +96,7 @@ def test_etag_conditions_apply_to_the_version_that_was_read(metric: GnocchiSite)
     assert metric.call_api("PATCH", "/resource/volume/one", change, if_match=tag).status == 412
 
 
-def test_attributes_are_searched_according_to_their_type(metric: GnocchiSite) -> None:
+def test_attributes_are_searched_according_to_their_type(metric: GnocchiHarness) -> None:
     kind = {
         "size": {"type": "number", "required": False},
         "on": {"type": "bool", "required": False},
@@ -117,7 +117,7 @@ def test_attributes_are_searched_according_to_their_type(metric: GnocchiSite) ->
     assert search({"!=": {"size": 9}}) == ["b", "c"]
 
 
-def test_re_added_attribute_gets_its_fill_value_not_the_old_one(metric: GnocchiSite) -> None:
+def test_re_added_attribute_gets_its_fill_value_not_the_old_one(metric: GnocchiHarness) -> None:
     create_volume_resource(metric)
     path, name = "/resource_type/volume", "/attributes/volume_type"
     kind = "application/json-patch+json"
@@ -129,7 +129,7 @@ def test_re_added_attribute_gets_its_fill_value_not_the_old_one(metric: GnocchiS
     assert metric.call_api("GET", "/resource/volume/one").body["volume_type"] == "new"
 
 
-def test_pagination_includes_rows_with_null_sort_values(metric: GnocchiSite) -> None:
+def test_pagination_includes_rows_with_null_sort_values(metric: GnocchiHarness) -> None:
     for name, end in (("a", None), ("b", "2099-01-01"), ("c", None), ("d", "2098-01-01")):
         create_volume_resource(metric, name, ended_at=end)
     listed, marker = [], ""
@@ -142,7 +142,7 @@ def test_pagination_includes_rows_with_null_sort_values(metric: GnocchiSite) -> 
     assert sorted(listed[2:]) == ["a", "c"]
 
 
-def test_resource_rows_per_project_are_limited(metric: GnocchiSite) -> None:
+def test_resource_rows_per_project_are_limited(metric: GnocchiHarness) -> None:
     create_volume_resource(metric)
 
     async def grow() -> None:
@@ -164,7 +164,7 @@ def test_api_process_does_not_import_numpy() -> None:
     assert done.stdout == "False\n"
 
 
-def test_booleans_cannot_be_compared_by_order(metric: GnocchiSite) -> None:
+def test_booleans_cannot_be_compared_by_order(metric: GnocchiHarness) -> None:
     flagged = {"name": "flagged", "attributes": {"up": {"type": "bool", "required": False}}}
     assert metric.call_api("POST", "/resource_type", flagged, who="root").status == 201
     for operator, expected in (("=", 200), ("!=", 200), ("<", 400), (">=", 400)):
@@ -172,7 +172,7 @@ def test_booleans_cannot_be_compared_by_order(metric: GnocchiSite) -> None:
         assert metric.call_api("POST", "/search/resource/flagged", query).status == expected
 
 
-def test_marker_of_another_project_is_rejected(metric: GnocchiSite) -> None:
+def test_marker_of_another_project_is_rejected(metric: GnocchiHarness) -> None:
     """The position in the caller's list would reveal the marker's values."""
     policy = {"name": "hourly", "definition": [{"granularity": "1 hour", "points": 9}]}
     metric.call_api("POST", "/archive_policy", policy, who="root")

@@ -18,7 +18,7 @@ from meterd.collection.settings import SettingsFile
 from meterd.samples.api import Samples
 from tests.support.compute_harness import PROJECTS
 from tests.support.identity_harness import Reply
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 
 START_US, MINUTE_US = 1_700_000_000_000_000, 60_000_000
 SIZES = {"a": ("demo", (1, 2, 4, 8)), "b": ("demo", (10, 20)), "c": ("other", (100,))}
@@ -26,9 +26,9 @@ PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-telemetry.md"
 
 
 @pytest.fixture(scope="module")
-def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
+def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
     """A harness with volumes whose size grows every minute."""
-    with contextlib.closing(MeterSite(tmp_path_factory.mktemp("samples"))) as site:
+    with contextlib.closing(TelemetryHarness(tmp_path_factory.mktemp("samples"))) as site:
         register = ResourceRegistry(site.meterd, SettingsFile(None))
         for name, (project, sizes) in SIZES.items():
             volume = MeteredResource(
@@ -48,7 +48,7 @@ def minute(number: int) -> str:
 
 
 def get_metering(
-    site: MeterSite, path: str, *q: tuple[str, str, str], who: str = "demo", **more: Any
+    site: TelemetryHarness, path: str, *q: tuple[str, str, str], who: str = "demo", **more: Any
 ) -> Reply:
     """Send a GET request with conditions given as (field, operator, value)."""
     pairs = [
@@ -60,7 +60,7 @@ def get_metering(
     return site.call("GET", f"/v2/{path}?{query}", who=who, prefix="/metering")
 
 
-def test_resources_link_to_their_meters(own: MeterSite) -> None:
+def test_resources_link_to_their_meters(own: TelemetryHarness) -> None:
     (resource,) = get_metering(own, "resources", ("metadata.display_name", "eq", "bb")).body
     assert resource == get_metering(own, "resources/b").body
     assert [link["rel"] for link in resource["links"]] == ["self", "volume.size"]
@@ -74,7 +74,7 @@ def test_resources_link_to_their_meters(own: MeterSite) -> None:
     assert get_metering(own, "resources", ("timestamp", "lt", minute(0))).body == []
 
 
-def test_meters_are_listed_by_resource_or_by_name(own: MeterSite) -> None:
+def test_meters_are_listed_by_resource_or_by_name(own: TelemetryHarness) -> None:
     assert sorted(meter["resource_id"] for meter in get_metering(own, "meters").body) == ["a", "b"]
     (unique_meter,) = get_metering(own, "meters", unique=True).body
     assert (unique_meter["name"], unique_meter["type"], unique_meter["resource_id"]) == (
@@ -84,7 +84,7 @@ def test_meters_are_listed_by_resource_or_by_name(own: MeterSite) -> None:
     )
 
 
-def test_samples_are_listed_newest_first_and_have_ids(own: MeterSite) -> None:
+def test_samples_are_listed_newest_first_and_have_ids(own: TelemetryHarness) -> None:
     assert [sample["volume"] for sample in get_metering(own, "samples", limit=2).body] == [8, 4]
     samples = get_metering(
         own, "samples", ("timestamp", "gt", minute(0)), ("timestamp", "le", minute(1))
@@ -95,7 +95,7 @@ def test_samples_are_listed_newest_first_and_have_ids(own: MeterSite) -> None:
     assert get_metering(own, f"samples/{samples[0]['id'][:-1]}1").status == 404
 
 
-def test_statistics_cover_all_samples(own: MeterSite) -> None:
+def test_statistics_cover_all_samples(own: TelemetryHarness) -> None:
     path, sizes = "meters/volume.size/statistics", (1, 2, 4, 8, 10, 20)
     (totals,) = get_metering(own, path).body
     assert [totals[name] for name in ("count", "sum", "min", "max", "avg")] == [6, 45, 1, 20, 7.5]
@@ -116,7 +116,7 @@ def test_statistics_cover_all_samples(own: MeterSite) -> None:
     "path",
     ["resources", "meters", "samples", "meters/volume.size", "meters/volume.size/statistics"],
 )
-def test_samples_of_other_projects_are_hidden(own: MeterSite, path: str) -> None:
+def test_samples_of_other_projects_are_hidden(own: TelemetryHarness, path: str) -> None:
     """Administrators can see all projects."""
     foreign_resource = "resource_id", "eq", "c"
     counts = [
@@ -149,14 +149,14 @@ def test_samples_of_other_projects_are_hidden(own: MeterSite, path: str) -> None
     ],
 )
 def test_invalid_or_unsupported_queries_are_rejected(
-    own: MeterSite, query: str, status: int
+    own: TelemetryHarness, query: str, status: int
 ) -> None:
     reply = own.call("GET", f"/v2/{query}", prefix="/metering")
     assert reply.status == status, reply
     assert reply.body == [] or "faultstring" in reply.body["error_message"]
 
 
-def test_page_lists_every_operation_and_all_are_read_only(own: MeterSite) -> None:
+def test_page_lists_every_operation_and_all_are_read_only(own: TelemetryHarness) -> None:
     listed = re.findall(r"^\| `([A-Z]+ /[^`]*)` \|", PAGE.read_text(), re.MULTILINE)
     routes = [f"{route.method} {route.path}" for route in Samples(own.meterd).routes()]
     assert sorted(listed) == sorted(routes)

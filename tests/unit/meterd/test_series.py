@@ -18,32 +18,38 @@ from meterd.prometheus import remote_write, series
 from meterd.prometheus.scrape import Scrape, ScrapedSample
 from meterd.prometheus.series import TenantScope
 from meterd.promql.errors import QueryError
-from tests.support.compute_harness import PROJECTS, NearLink
+from tests.support.compute_harness import PROJECTS, InProcessLink
 from tests.support.identity_harness import Reply
-from tests.support.remote_write import encoded
-from tests.support.telemetry_harness import MeterSite
+from tests.support.remote_write import encode_series
+from tests.support.telemetry_harness import TelemetryHarness
 
 UP = {"__name__": "up", "job": "web"}
 FORM = "application/x-www-form-urlencoded"
 
 
-def send(site: MeterSite, labels: dict[str, str], *values: float, who: str = "demo") -> Reply:
+def send(
+    site: TelemetryHarness, labels: dict[str, str], *values: float, who: str = "demo"
+) -> Reply:
     """Write one sample per minute, with the last value at the current time."""
     now_ms = site.meterd.now_us() // 1000
     first = now_ms - 60_000 * (len(values) - 1)
     samples = [(first + 60_000 * number, value) for number, value in enumerate(values)]
     return site.call(
-        "POST", "/api/v1/write", raw=encoded([(labels, samples)]), prefix="/prometheus", who=who
+        "POST",
+        "/api/v1/write",
+        raw=encode_series([(labels, samples)]),
+        prefix="/prometheus",
+        who=who,
     )
 
 
-def get_prometheus(site: MeterSite, path: str, who: str = "demo", **params: Any) -> Any:
+def get_prometheus(site: TelemetryHarness, path: str, who: str = "demo", **params: Any) -> Any:
     """Return the `data` of a response, or its status and error message."""
     reply = site.call("GET", f"/api/v1/{path}?{urlencode(params)}", prefix="/prometheus", who=who)
     return reply.body["data"] if reply.status == 200 else (reply.status, reply.body["error"])
 
 
-def test_project_sees_only_its_own_series(site: MeterSite) -> None:
+def test_project_sees_only_its_own_series(site: TelemetryHarness) -> None:
     assert send(site, UP, 1).status == 204
     assert get_prometheus(site, "query", query="up")["result"][0]["metric"] == UP
     for query in ("up", '{__name__=~".+"}', 'up or {job="web"}', "absent(up) == 0"):
@@ -57,14 +63,14 @@ def test_project_sees_only_its_own_series(site: MeterSite) -> None:
         assert result["value"][1] == "8"
 
 
-def test_readers_cannot_write_series(site: MeterSite) -> None:
+def test_readers_cannot_write_series(site: TelemetryHarness) -> None:
     assert send(site, {"__name__": "unsent"}, 1, who="demo:reader").status == 403
     assert get_prometheus(site, "query", who="demo:reader", query="unsent")["result"] == []
 
 
-def test_resent_samples_are_stored_once(site: MeterSite) -> None:
+def test_resent_samples_are_stored_once(site: TelemetryHarness) -> None:
     now_ms = site.meterd.now_us() // 1000
-    raw = encoded([({"__name__": "again"}, [(now_ms - 60_000, 1), (now_ms, 1)])])
+    raw = encode_series([({"__name__": "again"}, [(now_ms - 60_000, 1), (now_ms, 1)])])
     for _ in range(2):
         assert site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus").status == 204
     assert (
@@ -84,7 +90,7 @@ def test_resent_samples_are_stored_once(site: MeterSite) -> None:
         {"__name__": "ceilometer_cpu"},
     ],
 )
-def test_invalid_labels_are_rejected(site: MeterSite, labels: dict[str, str]) -> None:
+def test_invalid_labels_are_rejected(site: TelemetryHarness, labels: dict[str, str]) -> None:
     assert send(site, labels, 1).status == 400
 
 
@@ -99,26 +105,26 @@ def test_invalid_labels_are_rejected(site: MeterSite, labels: dict[str, str]) ->
     ],
 )
 def test_invalid_series_does_not_block_others_in_the_request(
-    site: MeterSite, labels: dict[str, str], ahead_s: int
+    site: TelemetryHarness, labels: dict[str, str], ahead_s: int
 ) -> None:
     """Prometheus sends thousands of series per request and never resends a rejected one."""
     now_ms = site.meterd.now_us() // 1000
     sent = [(labels, [(now_ms + 1000 * ahead_s, 1)]), ({"__name__": "beside"}, [(now_ms, 2)])]
-    reply = site.call("POST", "/api/v1/write", raw=encoded(sent), prefix="/prometheus")
+    reply = site.call("POST", "/api/v1/write", raw=encode_series(sent), prefix="/prometheus")
     assert (reply.status, reply.body["errorType"]) == (400, "bad_data")
     site.env.advance(1)
     assert get_prometheus(site, "query", query="beside")["result"][0]["value"][1] == "2"
 
 
 def test_project_at_its_series_limit_can_write_existing_series(
-    site: MeterSite, monkeypatch: pytest.MonkeyPatch
+    site: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert send(site, {"__name__": "first"}, 1).status == 204
     monkeypatch.setattr(series, "SERIES_MAX", 1)
     site.env.advance(60)
     now_ms = site.meterd.now_us() // 1000
     sent = [({"__name__": name}, [(now_ms, 2)]) for name in ("one_more", "first")]
-    reply = site.call("POST", "/api/v1/write", raw=encoded(sent), prefix="/prometheus")
+    reply = site.call("POST", "/api/v1/write", raw=encode_series(sent), prefix="/prometheus")
     assert reply.status == 400
     assert get_prometheus(site, "query", query="first")["result"][0]["value"][1] == "2"
     assert get_prometheus(site, "query", query="one_more")["result"] == []
@@ -126,7 +132,7 @@ def test_project_at_its_series_limit_can_write_existing_series(
 
 def test_inactive_series_are_purged(tmp_path: Path) -> None:
     """Short-lived programs would otherwise use up the project's series limit."""
-    site = MeterSite(tmp_path)
+    site = TelemetryHarness(tmp_path)
     for name in ("gone", "stays"):
         assert send(site, {"__name__": name}, 1).status == 204
     for _ in range(32):
@@ -144,17 +150,18 @@ def test_inactive_series_are_purged(tmp_path: Path) -> None:
     site.close()
 
 
-def test_remote_write_v2_body_is_rejected(site: MeterSite) -> None:
+def test_remote_write_v2_body_is_rejected(site: TelemetryHarness) -> None:
     kind = "application/x-protobuf;proto=io.prometheus.write.v2.Request"
-    raw = encoded([(UP, [(1, 1)])])
+    raw = encode_series([(UP, [(1, 1)])])
     reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus", content_type=kind)
     assert reply.status == 415
 
 
 @pytest.mark.parametrize(
-    "body", [b"", b"\xff", b"\xff\xff\xff\xff\x7f", b"\x05hello", encoded([(UP, [(1, 1)])])[:-3]]
+    "body",
+    [b"", b"\xff", b"\xff\xff\xff\xff\x7f", b"\x05hello", encode_series([(UP, [(1, 1)])])[:-3]],
 )
-def test_undecodable_body_is_rejected(site: MeterSite, body: bytes) -> None:
+def test_undecodable_body_is_rejected(site: TelemetryHarness, body: bytes) -> None:
     reply = site.call("POST", "/api/v1/write", raw=body, prefix="/prometheus")
     assert (reply.status, reply.body["errorType"]) == (400, "bad_data")
 
@@ -179,27 +186,27 @@ def test_undecodable_body_is_rejected(site: MeterSite, body: bytes) -> None:
     ],
 )
 def test_invalid_query_returns_400_with_a_message(
-    site: MeterSite, path: str, given: dict[str, Any]
+    site: TelemetryHarness, path: str, given: dict[str, Any]
 ) -> None:
     status, message = get_prometheus(site, path, **given)
     assert status == 400
     assert message
 
 
-def test_newer_protocol_is_not_treated_as_an_empty_request(site: MeterSite) -> None:
+def test_newer_protocol_is_not_treated_as_an_empty_request(site: TelemetryHarness) -> None:
     kind = "application/x-protobuf;proto=io.prometheus.write.v2.Request"
-    raw = encoded([(UP, [(1, 1)])])
+    raw = encode_series([(UP, [(1, 1)])])
     reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus", content_type=kind)
     assert reply.status == 415
 
 
-def test_query_can_be_sent_as_a_form(site: MeterSite) -> None:
+def test_query_can_be_sent_as_a_form(site: TelemetryHarness) -> None:
     raw = urlencode({"query": "1 + 1"}).encode()
     reply = site.call("POST", "/api/v1/query", raw=raw, prefix="/prometheus", content_type=FORM)
     assert reply.body["data"]["result"][1] == "2"
 
 
-def test_cloud_metrics_are_named_as_in_ceilometers_exporter(site: MeterSite) -> None:
+def test_cloud_metrics_are_named_as_in_ceilometers_exporter(site: TelemetryHarness) -> None:
     resource = {
         "id": "11111111-2222-3333-4444-555555555555",
         "project_id": "d" * 32,
@@ -222,7 +229,7 @@ def test_cloud_metrics_are_named_as_in_ceilometers_exporter(site: MeterSite) -> 
     )
 
 
-def test_resources_with_the_same_name_have_distinct_series(site: MeterSite) -> None:
+def test_resources_with_the_same_name_have_distinct_series(site: TelemetryHarness) -> None:
     """Two users of a project may reuse a name, and administrators query all projects."""
     resource = {
         "id": "alike",
@@ -245,7 +252,7 @@ def test_resources_with_the_same_name_have_distinct_series(site: MeterSite) -> N
 
 @pytest.mark.parametrize(("label", "first"), [("resource", "1"), ("instance", "2")])
 def test_query_for_one_resource_reads_no_other_rows(
-    site: MeterSite, label: str, first: str
+    site: TelemetryHarness, label: str, first: str
 ) -> None:
     """The `instance` label matches a server's disks, and a standalone resource itself."""
     server, disk, other = (f"{first}{number}111111-2222-3333-4444-555555555555" for number in "abc")
@@ -259,7 +266,7 @@ def test_query_for_one_resource_reads_no_other_rows(
     sent = {
         resource_id: {"__name__": "near", label: resource_id} for resource_id in (server, other)
     }
-    cached = site.run(series.ids_of(site.meterd, PROJECTS["admin"], sent))
+    cached = site.run(series.resolve_ids(site.meterd, PROJECTS["admin"], sent))
     sql_parameters: list[str] = []
 
     def note(*arguments: Any) -> None:
@@ -268,7 +275,7 @@ def test_query_for_one_resource_reads_no_other_rows(
     sa.event.listen(sa.Engine, "before_cursor_execute", note)
     try:
         sight = TenantScope(PROJECTS["admin"], all_projects=True)
-        matches = site.run(series.matching(site.database, sight, [(label, "=", server)]))
+        matches = site.run(series.find_matching(site.database, sight, [(label, "=", server)]))
     finally:
         sa.event.remove(sa.Engine, "before_cursor_execute", note)
     names = (server, disk) if label == "instance" else (server,)
@@ -281,7 +288,7 @@ def test_query_for_one_resource_reads_no_other_rows(
 
 
 def test_equality_matcher_finds_the_same_series_as_a_regex(
-    site: MeterSite, monkeypatch: pytest.MonkeyPatch
+    site: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only equality is filtered in the database.
 
@@ -300,12 +307,14 @@ def test_equality_matcher_finds_the_same_series_as_a_regex(
     }
     for caller in ("demo", "admin"):
         assert site.metric("POST", "/v1/resource/flagged", resource_body, who=caller).status == 201
-    site.run(series.ids_of(site.meterd, PROJECTS["demo"], {"odd": UP | {"instance": "1"}}))
+    site.run(series.resolve_ids(site.meterd, PROJECTS["demo"], {"odd": UP | {"instance": "1"}}))
 
     def search(project: str, *matcher: str) -> list[series.Series]:
         label, operator, value = matcher
         sight = TenantScope(PROJECTS[project], all_projects=project == "admin")
-        return list(site.run(series.matching(site.database, sight, [(label, operator, value)])))
+        return list(
+            site.run(series.find_matching(site.database, sight, [(label, operator, value)]))
+        )
 
     for label, value in itertools.product(series.RESOURCE_LABELS, ("twin", "True", "1", "")):
         for caller in ("demo", "admin", "other"):
@@ -315,7 +324,7 @@ def test_equality_matcher_finds_the_same_series_as_a_regex(
     ] == [16, 0]
 
 
-def test_alarm_can_evaluate_remote_write_series(site: MeterSite) -> None:
+def test_alarm_can_evaluate_remote_write_series(site: TelemetryHarness) -> None:
     rule = {"query": "up", "comparison_operator": "lt", "threshold": 1}
     alarm = site.create_alarm({"name": "down", "type": "prometheus", "prometheus_rule": rule})
     for value, state in ((1, "ok"), (0, "alarm")):
@@ -325,8 +334,8 @@ def test_alarm_can_evaluate_remote_write_series(site: MeterSite) -> None:
         assert site.show_alarm(alarm)["state"] == state
 
 
-def test_node_process_metrics_are_visible_only_to_admins(site: MeterSite) -> None:
-    link = NearLink(site, "host1")
+def test_node_process_metrics_are_visible_only_to_admins(site: TelemetryHarness) -> None:
+    link = InProcessLink(site, "host1")
     link.app = site.apps["/prometheus"]
     samples = [ScrapedSample({"__name__": "ringstack_busy", "process": "apid"}, 0.5)]
     scrape = msgspec.json.encode(Scrape(site.meterd.now_us() // 1000, samples))
@@ -340,7 +349,7 @@ def test_node_process_metrics_are_visible_only_to_admins(site: MeterSite) -> Non
     assert get_prometheus(site, "query", query="ringstack_busy")["result"] == []
 
 
-def test_series_lookup_yields_to_other_tasks(site: MeterSite) -> None:
+def test_series_lookup_yields_to_other_tasks(site: TelemetryHarness) -> None:
     """All services share the process that runs the lookup."""
 
     def row(number: int) -> dict[str, Any]:
@@ -359,7 +368,7 @@ def test_series_lookup_yields_to_other_tasks(site: MeterSite) -> None:
             await rows.insert_all(db, series.SERIES, [row(number) for number in range(3000)])
         matchers = [("number", "=~", "1.*")]
         looking = asyncio.create_task(
-            series.matching(
+            series.find_matching(
                 site.database, TenantScope(PROJECTS["other"], all_projects=False), matchers
             )
         )
@@ -375,13 +384,15 @@ def test_series_lookup_yields_to_other_tasks(site: MeterSite) -> None:
     assert get_prometheus(site, "query", query="many")["result"] == []
 
 
-def test_slow_query_returns_a_timeout_error(site: MeterSite) -> None:
+def test_slow_query_returns_a_timeout_error(site: TelemetryHarness) -> None:
     status, message = get_prometheus(site, "query", query="up", timeout="0.001")
     assert (status, message) == (503, "query timed out in expression evaluation")
 
 
 @pytest.mark.parametrize("one", [b"\x1a\x00", b"\x0a\x00", b"\x0a\x02\x0a\x00"])
-def test_highly_compressed_body_causes_only_bounded_work(site: MeterSite, one: bytes) -> None:
+def test_highly_compressed_body_causes_only_bounded_work(
+    site: TelemetryHarness, one: bytes
+) -> None:
     raw = bytes(cramjam.snappy.compress_raw(one * 1_100_000))
     assert len(raw) < 250_000
     reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus")
@@ -389,24 +400,26 @@ def test_highly_compressed_body_causes_only_bounded_work(site: MeterSite, one: b
 
 
 def test_series_per_request_are_limited() -> None:
-    sent = remote_write.decoded(bytes(cramjam.snappy.compress_raw(b"\x0a\x00" * 900_000)))
+    sent = remote_write.decode_request(bytes(cramjam.snappy.compress_raw(b"\x0a\x00" * 900_000)))
     with pytest.raises(QueryError, match="more than 20000 series"):
         list(sent)
 
 
 def test_decoder_yields_within_one_long_series() -> None:
-    sent = list(remote_write.decoded(encoded([(UP, [(at, 1) for at in range(10_000)])])))
+    sent = list(
+        remote_write.decode_request(encode_series([(UP, [(at, 1) for at in range(10_000)])]))
+    )
     assert sent.count(None) >= 10
     assert [len(decoded_series.values) for decoded_series in sent if decoded_series] == [10_000]
 
 
-def test_metadata_only_request_is_accepted(site: MeterSite) -> None:
+def test_metadata_only_request_is_accepted(site: TelemetryHarness) -> None:
     """Prometheus sends its metadata in separate requests."""
     raw = bytes(cramjam.snappy.compress_raw(b"\x1a\x02\x08\x01"))
     assert site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus").status == 204
 
 
-def test_matchers_per_selector_are_limited(site: MeterSite) -> None:
+def test_matchers_per_selector_are_limited(site: TelemetryHarness) -> None:
     status, message = get_prometheus(site, "query", query="up{" + 'a=~".*",' * 101 + "}")
     assert (status, "matchers" in message) == (400, True)
 
@@ -423,7 +436,7 @@ def test_matchers_per_selector_are_limited(site: MeterSite) -> None:
     ],
 )
 def test_series_and_labels_are_filtered_by_time_range(
-    site: MeterSite, times: dict[str, int], found: list[str]
+    site: TelemetryHarness, times: dict[str, int], found: list[str]
 ) -> None:
     now_s, name = site.meterd.now_us() // 1_000_000, "timed" + site.meterd.new_id()[:8]
     ages = {"old": [90_000], "new": [0], "both": [90_000, 0]}
@@ -434,14 +447,17 @@ def test_series_and_labels_are_filtered_by_time_range(
         )
         for age, sample_ages in ages.items()
     ]
-    assert site.call("POST", "/api/v1/write", raw=encoded(sent), prefix="/prometheus").status == 204
+    assert (
+        site.call("POST", "/api/v1/write", raw=encode_series(sent), prefix="/prometheus").status
+        == 204
+    )
     params: dict[str, Any] = {"match[]": name} | {key: now_s + at for key, at in times.items()}
     assert sorted(labels["age"] for labels in get_prometheus(site, "series", **params)) == found
     assert get_prometheus(site, "label/age/values", **params) == found
     assert [label for label in get_prometheus(site, "labels", **params) if label in ages] == found
 
 
-def test_unbounded_time_range_of_the_prometheus_client_is_accepted(site: MeterSite) -> None:
+def test_unbounded_time_range_of_the_prometheus_client_is_accepted(site: TelemetryHarness) -> None:
     assert send(site, {"__name__": "always"}, 1).status == 204
     first, last = "-292273086-05-16T16:47:06Z", "292277025-08-18T07:12:54.999999999Z"
     for times in ({"start": first, "end": last}, {"end": "9999999999999"}):

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from core.errors import Refused
-from meterd.collection.settings import FILE, SettingsFile, dump_settings, read
+from meterd.collection.settings import FILE, SettingsFile, dump_settings, parse_settings
 
 
 def test_printed_settings_can_be_parsed_again() -> None:
-    settings = read(
+    settings = parse_settings(
         "servers: {meters: [cpu]}\nother_policies: {cpu: low}\nwebhooks: {allow: [10.0.0.0/8]}"
     )
-    assert read(dump_settings(settings)) == settings
+    assert parse_settings(dump_settings(settings)) == settings
     assert settings.servers.meters == ("cpu",)
     assert (settings.policy_of("cpu"), settings.policy_of("vcpus")) == ("low", "metering")
 
@@ -33,14 +33,14 @@ def test_printed_settings_can_be_parsed_again() -> None:
 )
 def test_error_names_the_offending_line(written: str, told: str) -> None:
     with pytest.raises(Refused) as refused:
-        read(written)
+        parse_settings(written)
     assert refused.value.message.startswith(told)
 
 
 def test_invalid_file_keeps_the_previous_settings(tmp_path: Path) -> None:
     settings, file = SettingsFile(tmp_path), tmp_path / FILE
-    assert settings.now().servers.interval_s == 60
+    assert settings.current().servers.interval_s == 60
     file.write_text("servers: {interval: 30}")
-    assert settings.now().servers.interval_s == 30
+    assert settings.current().servers.interval_s == 30
     file.write_text("servers: {interval: never}")
-    assert settings.now().servers.interval_s == 30
+    assert settings.current().servers.interval_s == 30

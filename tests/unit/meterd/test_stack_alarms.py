@@ -8,7 +8,7 @@ from typing import Any
 from tests.support.alarm_definitions import METRIC
 from tests.support.compute_dependencies import IMAGE, NETWORK
 from tests.support.orchestration_harness import resource, template_of
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 
 METHOD = {"aggregation_method": "mean", "threshold": 5}
@@ -37,13 +37,13 @@ def template(**more: Any) -> dict[str, Any]:
     return template_of(**alarm_resources)
 
 
-def alarms_by_type(site: MeterSite) -> dict[str, dict[str, Any]]:
+def alarms_by_type(site: TelemetryHarness) -> dict[str, dict[str, Any]]:
     """Return all alarms, by type."""
     return {alarm["type"]: alarm for alarm in site.alarming("GET", "/v2/alarms").body}
 
 
 def test_alarms_of_every_type_are_created_updated_and_deleted(
-    site: MeterSite, metrics: WatchedMetrics
+    site: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """An update leaves an alarm's state unchanged."""
     assert site.make(template())["stack_status"] == "CREATE_COMPLETE"
@@ -63,7 +63,9 @@ def test_alarms_of_every_type_are_created_updated_and_deleted(
     assert alarms_by_type(site) == {}
 
 
-def test_suspending_a_stack_disables_its_alarms(site: MeterSite, metrics: WatchedMetrics) -> None:
+def test_suspending_a_stack_disables_its_alarms(
+    site: TelemetryHarness, metrics: WatchedMetrics
+) -> None:
     site.make(template())
     for action, enabled in (("suspend", False), ("resume", True)):
         site.stack("POST", f"{site.path()}/actions", {action: None})
@@ -71,13 +73,13 @@ def test_suspending_a_stack_disables_its_alarms(site: MeterSite, metrics: Watche
         assert {alarm["enabled"] for alarm in alarms_by_type(site).values()} == {enabled}
 
 
-def test_invalid_alarm_fails_its_stack_with_the_reason(site: MeterSite) -> None:
+def test_invalid_alarm_fails_its_stack_with_the_reason(site: TelemetryHarness) -> None:
     stack = site.make(template_of(a=resource("OS::Aodh::EventAlarm", ok_actions=["spam://a"])))
     assert stack["stack_status"] == "CREATE_FAILED"
     assert "Unsupported action spam://a" in stack["stack_status_reason"]
 
 
-def test_documented_autoscaling_group_grows_under_load(site: MeterSite) -> None:
+def test_documented_autoscaling_group_grows_under_load(site: TelemetryHarness) -> None:
     """The test covers the whole path from host measurements to an additional server."""
     page = Path("docs/reference/conformance-alarming.md").read_text()
     template = page.partition("```yaml")[2].partition("```")[0]

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from meterd.collection import periodic_lease
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 
 
-def test_lease_is_granted_once_per_interval(site: MeterSite) -> None:
+def test_lease_is_granted_once_per_interval(site: TelemetryHarness) -> None:
     def take(every_s: int) -> bool:
         return bool(site.run(periodic_lease.try_acquire(site.meterd, "x", every_s)))
 

@@ -24,7 +24,7 @@ from proxy.traffic import BUCKET_CONTEXT_KEY, Traffic
 from store.record import Draft, ObjectName
 from tests.support.alarm_definitions import threshold
 from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import MeterLink, MeterSite
+from tests.support.telemetry_harness import MeterLink, TelemetryHarness
 from tests.unit.meterd.test_series import get_prometheus
 
 DEMO = PROJECTS["demo"]
@@ -35,7 +35,7 @@ OUT, BUCKET_OUT = "storage.objects.outgoing.bytes", "storage.containers.objects.
 class FakeProxy:
     """A proxy's traffic counter and its link to the API, which can lose replies."""
 
-    def __init__(self, site: MeterSite) -> None:
+    def __init__(self, site: TelemetryHarness) -> None:
         self.site, self.traffic, self.loses = site, Traffic(site.env), False
 
     def answer(self, bucket: str, response: Response, account: str = ACCOUNT) -> Response:
@@ -60,21 +60,21 @@ class FakeProxy:
 
 
 @pytest.fixture
-def own(tmp_path: Path) -> Iterator[MeterSite]:
-    with contextlib.closing(MeterSite(tmp_path)) as harness:
+def own(tmp_path: Path) -> Iterator[TelemetryHarness]:
+    with contextlib.closing(TelemetryHarness(tmp_path)) as harness:
         harness.add_projects()
         for name in ("a", "b"):
             harness.run(harness.objects.create_container(ACCOUNT, name, policy=None, change={}))
         yield harness
 
 
-def resources(site: MeterSite, caller: str = "demo") -> dict[str, dict[str, object]]:
+def resources(site: TelemetryHarness, caller: str = "demo") -> dict[str, dict[str, object]]:
     """Return the object store resources, by bucket name."""
     listed = site.metric("GET", "/v1/resource/swift_account", who=caller).body
     return {resource["original_resource_id"].partition("_")[2]: resource for resource in listed}
 
 
-def total(site: MeterSite, bucket: str, meter: str) -> float:
+def total(site: TelemetryHarness, bucket: str, meter: str) -> float:
     """Return the sum of all points of a meter."""
     path = f"/v1/resource/generic/{resources(site)[bucket]['id']}/metric/{meter}/measures"
     reply = site.metric("GET", f"{path}?aggregation=sum&granularity=60")
@@ -82,7 +82,7 @@ def total(site: MeterSite, bucket: str, meter: str) -> float:
     return float(sum(value for _, _, value in reply.body))
 
 
-def test_buckets_are_measured_until_they_are_deleted(own: MeterSite) -> None:
+def test_buckets_are_measured_until_they_are_deleted(own: TelemetryHarness) -> None:
     """An unavailable store must not be mistaken for deleted buckets."""
 
     async def away(project_id: str) -> Account:
@@ -99,7 +99,7 @@ def test_buckets_are_measured_until_they_are_deleted(own: MeterSite) -> None:
         assert [name for name, resource in resources(own).items() if resource["ended_at"]] == ended
 
 
-def test_proxies_are_summed_and_resent_reports_count_once(own: MeterSite) -> None:
+def test_proxies_are_summed_and_resent_reports_count_once(own: TelemetryHarness) -> None:
     first, other = FakeProxy(own), FakeProxy(own)
     for proxy, loses in ((first, True), (other, False), (first, True), (first, False)):
         proxy.answer("a", Response(200, body=b"123"))
@@ -110,7 +110,7 @@ def test_proxies_are_summed_and_resent_reports_count_once(own: MeterSite) -> Non
     assert total(own, "", "storage.api.request") == 8
 
 
-def test_partial_download_counts_the_bytes_sent(own: MeterSite) -> None:
+def test_partial_download_counts_the_bytes_sent(own: TelemetryHarness) -> None:
     """The response body is also closed as usual."""
     closed = []
 
@@ -131,7 +131,7 @@ def test_partial_download_counts_the_bytes_sent(own: MeterSite) -> None:
     assert (total(own, "a", BUCKET_OUT), closed) == (8, [True])
 
 
-def test_nonexistent_bucket_names_create_no_resources(own: MeterSite) -> None:
+def test_nonexistent_bucket_names_create_no_resources(own: TelemetryHarness) -> None:
     """However many such names there are, their traffic counts for the project."""
     proxy = FakeProxy(own)
     proxy.answer("a", Response(403, body=b"no"))
@@ -143,7 +143,7 @@ def test_nonexistent_bucket_names_create_no_resources(own: MeterSite) -> None:
     assert total(own, "", OUT) == BUCKETS_MAX + 10
 
 
-def test_hostile_names_cannot_make_the_report_unsendable(own: MeterSite) -> None:
+def test_hostile_names_cannot_make_the_report_unsendable(own: TelemetryHarness) -> None:
     """An unsendable report would lose the counts of all projects.
 
     An account name without the prefix is not treated as a project.
@@ -158,7 +158,7 @@ def test_hostile_names_cannot_make_the_report_unsendable(own: MeterSite) -> None
     assert total(own, "a", BUCKET_OUT) == 3
 
 
-def test_only_the_most_recently_deleted_buckets_are_kept(own: MeterSite) -> None:
+def test_only_the_most_recently_deleted_buckets_are_kept(own: TelemetryHarness) -> None:
     """Other ended resources are not affected."""
     levels = Pollsters(own.meterd)
     for name in "ab":
@@ -171,7 +171,7 @@ def test_only_the_most_recently_deleted_buckets_are_kept(own: MeterSite) -> None
     assert sorted(resources(own)) == ["", "b"]
 
 
-def test_operators_choose_which_traffic_meters_are_stored(own: MeterSite) -> None:
+def test_operators_choose_which_traffic_meters_are_stored(own: TelemetryHarness) -> None:
     own.choose(f"traffic: {{meters: [{OUT}]}}")
     proxy = FakeProxy(own)
     proxy.answer("a", Response(200, body=b"1"))
@@ -179,20 +179,20 @@ def test_operators_choose_which_traffic_meters_are_stored(own: MeterSite) -> Non
     assert [resource["metrics"].keys() for resource in resources(own).values()] == [{OUT}]  # type: ignore[attr-defined]
 
 
-def drawn(site: MeterSite, query: str) -> dict[str, float]:
+def drawn(site: TelemetryHarness, query: str) -> dict[str, float]:
     """Return the current value of each meter, as the console would plot it."""
     results = get_prometheus(site, "query", query=query)["result"]
     return {result["metric"]["counter"]: float(result["value"][1]) for result in results}
 
 
-def test_console_query_finds_the_size_of_a_bucket(own: MeterSite) -> None:
+def test_console_query_finds_the_size_of_a_bucket(own: TelemetryHarness) -> None:
     own.run(own.objects.put_bytes(ObjectName(ACCOUNT, "a", "x"), b"123", Draft("", {}, etag="e")))
     own.run(Pollsters(own.meterd).poll())
     values = drawn(own, bucket_expression(f'resource="{DEMO}_a"', 60))
     assert values == {"storage.containers.objects": 1, "storage.containers.objects.size": 3}
 
 
-def test_console_query_finds_a_volume_among_its_servers_disks(own: MeterSite) -> None:
+def test_console_query_finds_a_volume_among_its_servers_disks(own: TelemetryHarness) -> None:
     """Disk metrics count only from the time of attachment."""
     server, prefix = own.boot()["id"], f"/volume/v3/{DEMO}"
     name = own.call("POST", "/volumes", {"volume": {"size": 2}}, prefix=prefix).body["volume"]["id"]
@@ -211,7 +211,7 @@ def test_console_query_finds_a_volume_among_its_servers_disks(own: MeterSite) ->
 
 
 @pytest.mark.parametrize("minutes", [5, 10])
-def test_size_sample_is_valid_until_the_next_poll(own: MeterSite, minutes: int) -> None:
+def test_size_sample_is_valid_until_the_next_poll(own: TelemetryHarness, minutes: int) -> None:
     """The next poll arrives a few seconds late. An explicit `lookback_delta` takes precedence."""
     own.choose(f"levels: {{interval: {minutes} minutes}}")
     own.run(Pollsters(own.meterd).poll())
@@ -230,7 +230,7 @@ def test_size_sample_is_valid_until_the_next_poll(own: MeterSite, minutes: int) 
 @pytest.mark.parametrize("periods", [1, 3])
 @pytest.mark.parametrize("kind", ["resources", "aggregation_by_resources"])
 def test_traffic_alarm_is_ok_when_there_is_no_traffic(
-    own: MeterSite, kind: str, periods: int
+    own: TelemetryHarness, kind: str, periods: int
 ) -> None:
     """The state becomes insufficient data only if the meter is disabled."""
     proxy = FakeProxy(own)

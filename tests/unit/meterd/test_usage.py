@@ -10,9 +10,9 @@ import pytest
 
 from core.errors import Refused
 from core.sql.rows import Row
-from meterd.accounting.prices import FILE, charges, prices_of
+from meterd.accounting.prices import FILE, charges, parse_prices
 from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import MeterSite
+from tests.support.telemetry_harness import TelemetryHarness
 
 HOUR_US = 3_600_000_000
 LEAP_S = 1000  # Smaller clock steps are corrected gradually.
@@ -25,8 +25,8 @@ prices:
   - from: 2026-02-01
     server: 0.2
 """
-FIRST = prices_of(PRICES).lists[0].start_us
-SECOND = prices_of(PRICES).lists[1].start_us
+FIRST = parse_prices(PRICES).lists[0].start_us
+SECOND = parse_prices(PRICES).lists[1].start_us
 
 
 def had(product: str, start_us: int, end_us: int | None, kind: str = "server") -> Row:
@@ -36,7 +36,7 @@ def had(product: str, start_us: int, end_us: int | None, kind: str = "server") -
 
 def cost(row: Row, start_us: int, end_us: int) -> Fraction:
     """Return the cost of a usage row between two timestamps."""
-    row_charges = charges(row, start_us, end_us, prices_of(PRICES))
+    row_charges = charges(row, start_us, end_us, parse_prices(PRICES))
     return sum((charge.cost for charge in row_charges), Fraction(0))
 
 
@@ -51,12 +51,12 @@ def test_price_applies_from_its_start_date() -> None:
 
 def test_no_charges_outside_the_usage_interval() -> None:
     row = had("f1", FIRST, FIRST + HOUR_US)
-    assert charges(row, FIRST + HOUR_US, SECOND, prices_of(PRICES)) == []
-    assert charges(row, 0, FIRST, prices_of(PRICES)) == []
+    assert charges(row, FIRST + HOUR_US, SECOND, parse_prices(PRICES)) == []
+    assert charges(row, 0, FIRST, parse_prices(PRICES)) == []
 
 
 def test_unpriced_usage_is_reported_at_zero_cost() -> None:
-    (charge,) = charges(had("", FIRST, None, "image"), FIRST, FIRST + 1, prices_of(PRICES))
+    (charge,) = charges(had("", FIRST, None, "image"), FIRST, FIRST + 1, parse_prices(PRICES))
     assert charge.price is None
     assert charge.cost == 0
 
@@ -64,11 +64,11 @@ def test_unpriced_usage_is_reported_at_zero_cost() -> None:
 @pytest.mark.parametrize("price", ["-1", "1e9", "1/2", "nan", "yes", "[1]", "0x10", "1_000"])
 def test_invalid_price_is_rejected_with_line_number(price: str) -> None:
     with pytest.raises(Refused) as refused:
-        prices_of(PRICES.replace("0.01", price))
+        parse_prices(PRICES.replace("0.01", price))
     assert refused.value.message.startswith("line 5: prices.0.volume: expected a price")
 
 
-def leap(site: MeterSite, leaps: int = 1) -> None:
+def leap(site: TelemetryHarness, leaps: int = 1) -> None:
     """Advance the clock by `leaps` times `LEAP_S` and let every host report."""
     site.env.advance(leaps * LEAP_S)
     for name in site.agents:
@@ -76,7 +76,7 @@ def leap(site: MeterSite, leaps: int = 1) -> None:
 
 
 def usage(
-    site: MeterSite, start_us: int, user: str = "demo", more: str = ""
+    site: TelemetryHarness, start_us: int, user: str = "demo", more: str = ""
 ) -> list[dict[str, Any]]:
     """Return the usage records that a user can read, sorted by start time."""
     reply = site.metric("GET", f"/v1/usage?start={start_us / 1e6:.6f}{more}", who=user)
@@ -85,7 +85,7 @@ def usage(
     return sorted(records, key=lambda record: record["start"])
 
 
-def test_resize_switches_flavor_without_gap_or_overlap(site: MeterSite) -> None:
+def test_resize_switches_flavor_without_gap_or_overlap(site: TelemetryHarness) -> None:
     begun_us = site.meterd.now_us()
     server = site.boot(name="grown")["id"]
     leap(site)
@@ -104,7 +104,7 @@ def test_resize_switches_flavor_without_gap_or_overlap(site: MeterSite) -> None:
     assert float(large["seconds"]) == pytest.approx(LEAP_S, abs=10)
 
 
-def test_extended_volume_has_one_record_per_size(site: MeterSite) -> None:
+def test_extended_volume_has_one_record_per_size(site: TelemetryHarness) -> None:
     begun_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
     body = {"volume": {"size": 1, "name": "data"}}
     name = site.call("POST", "/volumes", body, prefix=prefix).body["volume"]["id"]
@@ -124,7 +124,7 @@ def test_extended_volume_has_one_record_per_size(site: MeterSite) -> None:
     ]
 
 
-def test_usage_ends_for_resources_deleted_with_their_group(site: MeterSite) -> None:
+def test_usage_ends_for_resources_deleted_with_their_group(site: TelemetryHarness) -> None:
     def call_and_advance(method: str, path: str, body: object = None) -> Any:
         reply = site.call(method, path, body, prefix="/volume/v3", version="volume latest")
         assert reply.status in {200, 202}, reply
@@ -150,7 +150,7 @@ def test_usage_ends_for_resources_deleted_with_their_group(site: MeterSite) -> N
     assert (leaps_by_id[pin], leaps_by_id[volume]) == (1, 3)
 
 
-def test_image_usage_starts_at_upload(site: MeterSite) -> None:
+def test_image_usage_starts_at_upload(site: TelemetryHarness) -> None:
     begun_us, form = site.meterd.now_us(), {"disk_format": "raw", "container_format": "bare"}
     image_id = site.call("POST", "/images", {"name": "late", **form}, prefix="/image/v2").body["id"]
     leap(site)
@@ -163,7 +163,7 @@ def test_image_usage_starts_at_upload(site: MeterSite) -> None:
     assert float(image_record["seconds"]) == pytest.approx(LEAP_S, abs=10)
 
 
-def test_clock_set_back_does_not_count_time_twice(site: MeterSite) -> None:
+def test_clock_set_back_does_not_count_time_twice(site: TelemetryHarness) -> None:
     begun_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
     name = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=prefix).body["volume"][
         "id"
@@ -181,7 +181,7 @@ def test_clock_set_back_does_not_count_time_twice(site: MeterSite) -> None:
     )
 
 
-def test_remanaged_snapshot_is_accounted_for(site: MeterSite) -> None:
+def test_remanaged_snapshot_is_accounted_for(site: TelemetryHarness) -> None:
     demo_prefix, all_ = (f"/volume/v3/{PROJECTS[user]}" for user in ("demo", "admin"))
     volume = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=demo_prefix).body[
         "volume"
@@ -199,7 +199,7 @@ def test_remanaged_snapshot_is_accounted_for(site: MeterSite) -> None:
     assert site.run(site.record.check()) == 0
 
 
-def test_usage_includes_price_and_cost(site: MeterSite) -> None:
+def test_usage_includes_price_and_cost(site: TelemetryHarness) -> None:
     file = site.directory / "policy" / FILE
     file.parent.mkdir(exist_ok=True)
     file.write_text("currency: EUR\nprices: [{from: 1971-01-01, server: 36}]")
@@ -213,7 +213,7 @@ def test_usage_includes_price_and_cost(site: MeterSite) -> None:
         file.unlink()
 
 
-def test_projects_read_own_usage_and_admins_read_all(site: MeterSite) -> None:
+def test_projects_read_own_usage_and_admins_read_all(site: TelemetryHarness) -> None:
     begun_us, server = site.meterd.now_us(), site.boot(name="web")["id"]
     leap(site)
     assert server in {record["id"] for record in usage(site, begun_us, "admin")}
@@ -224,13 +224,13 @@ def test_projects_read_own_usage_and_admins_read_all(site: MeterSite) -> None:
 
 
 @pytest.mark.parametrize("query", ["", "start=x", f"start=0&end={quote('é')}"])
-def test_invalid_time_is_rejected(site: MeterSite, query: str) -> None:
+def test_invalid_time_is_rejected(site: TelemetryHarness, query: str) -> None:
     assert site.metric("GET", f"/v1/usage?{query}").status == 400
 
 
 @pytest.mark.parametrize(("table", "wrong"), [("meter_usage", 1), ("meter_alarm", 0)])
 def test_accounting_failure_does_not_block_server_creation(
-    site: MeterSite, table: str, wrong: int
+    site: TelemetryHarness, table: str, wrong: int
 ) -> None:
     site.run(site.record.check())
     site._execute(f"ALTER TABLE {table} RENAME TO elsewhere")
@@ -242,11 +242,11 @@ def test_accounting_failure_does_not_block_server_creation(
     site.run_until_idle()
 
 
-def test_check_finds_unrecorded_usage(site: MeterSite) -> None:
+def test_check_finds_unrecorded_usage(site: TelemetryHarness) -> None:
     site.boot(name="web")
     site.run(site.record.check())
     assert site.run(site.record.check()) == 0
-    accounting_hook = site.database.accounts.pop()
+    accounting_hook = site.database.accounting_hooks.pop()
     site.boot(name="db")
-    site.database.accounts.append(accounting_hook)
+    site.database.accounting_hooks.append(accounting_hook)
     assert site.run(site.record.check()) == 1

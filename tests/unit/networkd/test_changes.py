@@ -33,7 +33,7 @@ def look(site: NetworkHarness, host: str) -> HostSnapshot:
 
 def concerned(site: NetworkHarness, before: HostSnapshot) -> bool:
     """Return whether a host with this snapshot must read its desired state again."""
-    return bool(site.run(site.service.changes.concerns(before.number, before.resource_ids)))
+    return bool(site.run(site.service.changes.has_changed(before.number, before.resource_ids)))
 
 
 class Tenant:
@@ -314,7 +314,7 @@ def test_host_behind_the_change_log_reads_its_state_again(
     site: NetworkHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The change log keeps only a limited number of entries."""
-    monkeypatch.setattr(change_log, "KEPT", 3)
+    monkeypatch.setattr(change_log, "CHANGES_MAX", 3)
     site.host("node1")
     snapshot = look(site, "node1")
     assert not concerned(site, snapshot)
@@ -334,7 +334,7 @@ def test_changes_are_visible_to_every_process(postgres: PostgresServer, tmp_path
     snapshot = look(site, "node1")
 
     def is_notified() -> bool:
-        return bool(site.run(other.changes.concerns(snapshot.number, snapshot.resource_ids)))
+        return bool(site.run(other.changes.has_changed(snapshot.number, snapshot.resource_ids)))
 
     assert not is_notified()
     bound = {"binding:host_id": "node1", "device_owner": "compute:nova"}

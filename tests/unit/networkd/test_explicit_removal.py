@@ -21,7 +21,7 @@ from networkd.plan.state import plan
 from networkd.tables import host as tables
 from networkd.tables import metadata
 from tests.support.network_harness import Item, NetworkHarness
-from tests.support.network_ports import do
+from tests.support.network_ports import in_transaction
 
 GROUND = HostConfig("rs-00000000", tunnel_address="192.0.2.1")
 
@@ -65,7 +65,7 @@ class Agent:
 
     def look(self) -> HostState:
         memory = StateFile(self._path)
-        state = memory.complete(self._site.state(self._host))
+        state = memory.merge_retained(self._site.state(self._host))
         ports, routers = (
             sorted(plan(state, GROUND).ports),
             [router.id for router in state.routers],
@@ -131,7 +131,7 @@ def test_resources_of_retained_guest_are_not_reallocated(
     fresh = site.make("network", name="fresh")["id"]
     assert site.show("network", fresh)["provider:segmentation_id"] != number
     assert site.state("node2").networks[0].peers == ("192.0.2.5",)
-    do(site, lambda api, db, _: api.remove_retained(db, "node1", port))
+    in_transaction(site, lambda api, db, _: api.remove_retained(db, "node1", port))
     assert not agent.has(port)
     agent.look()
     port_body = {"network_id": old_network["id"], "fixed_ips": [{"ip_address": address}]}

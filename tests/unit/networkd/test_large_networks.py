@@ -21,7 +21,7 @@ from networkd.ipam.addresses import AddressSpace, FixedIp
 from networkd.ipam.allocation import free_in
 from networkd.port_api import Binding
 from tests.support.network_harness import PROJECTS, Item, NetworkHarness
-from tests.support.network_ports import Act, do
+from tests.support.network_ports import PortAction, in_transaction
 
 HOSTS, PORTS = 100, 10_000
 BASE = ipaddress.IPv4Address("10.9.0.2")
@@ -70,14 +70,14 @@ def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None
         def create(host: str) -> None:
             nonlocal port_id
             new = Binding("server", "compute:nova", host)
-            act: Act = lambda api, db, me: api.create_port(  # noqa: E731
+            act: PortAction = lambda api, db, me: api.create_port(  # noqa: E731
                 db, me, network["id"], new, project_id=project_id
             )
-            port_id = do(site, act).id
+            port_id = in_transaction(site, act).id
 
         def bind(host: str) -> None:
             new = Binding("server", "compute:nova", host)
-            do(site, lambda api, db, me: api.bind_port(db, me, port_id, new))
+            in_transaction(site, lambda api, db, me: api.bind_port(db, me, port_id, new))
 
         changes: dict[str, Callable[[], object]] = {
             "create": lambda: create("h1"),

@@ -16,7 +16,7 @@ from core.sql.callbacks import Event
 from core.sql.database import Connection
 from networkd.port_api import Binding, PortAPI
 from tests.support.network_harness import PROJECTS, NetworkHarness
-from tests.support.network_ports import ON_NODE1, created, do
+from tests.support.network_ports import ON_NODE1, create_port, in_transaction
 
 ON_NODE2 = Binding("server-1", "compute:nova", "node2")
 ANOTHER = Binding("server-2", "compute:nova", "node1")
@@ -34,20 +34,20 @@ def test_networks_lists_those_usable_for_servers(site: NetworkHarness) -> None:
     foreign, _ = site.network(who="other", cidr="10.6.0.0/24")
     outside = site.outside()
     site.make("network", name="bare")
-    usable = do(site, lambda api, db, me: api.networks(db, me))
+    usable = in_transaction(site, lambda api, db, me: api.networks(db, me))
     assert [network.id for network in usable] == [private["id"], shared["id"]]
     assert usable[0].subnet_ids == (subnet["id"],)
     assert usable[0].mtu == private["mtu"]
     assert usable[0].port_security
     ids = [private["id"], foreign["id"], outside["id"]]
-    requested = do(site, lambda api, db, me: api.networks(db, me, ids))
+    requested = in_transaction(site, lambda api, db, me: api.networks(db, me, ids))
     assert {network.id: network.external for network in requested} == {
         private["id"]: False,
         outside["id"]: True,
     }
-    assert do(site, lambda api, db, _: api.network(db, foreign["id"])).name == "net"
+    assert in_transaction(site, lambda api, db, _: api.network(db, foreign["id"])).name == "net"
     with pytest.raises(NotFound):
-        do(site, lambda api, db, _: api.network(db, "none"))
+        in_transaction(site, lambda api, db, _: api.network(db, "none"))
 
 
 def test_groups_are_found_by_id_or_name(site: NetworkHarness) -> None:
@@ -55,15 +55,17 @@ def test_groups_are_found_by_id_or_name(site: NetworkHarness) -> None:
     first, second = (site.make("security_group", name="web") for _ in range(2))
     alone = site.make("security_group", name="db")
     foreign = site.make("security_group", who="other", name="theirs")
-    group_ids = do(site, lambda api, db, me: api.group_ids(db, me, ["db", first["id"], "default"]))
+    group_ids = in_transaction(
+        site, lambda api, db, me: api.group_ids(db, me, ["db", first["id"], "default"])
+    )
     assert group_ids[:2] == [alone["id"], first["id"]]
     assert len(group_ids) == 3
     with pytest.raises(Conflict, match="Multiple security groups"):
-        do(site, lambda api, db, me: api.group_ids(db, me, ["web"]))
+        in_transaction(site, lambda api, db, me: api.group_ids(db, me, ["web"]))
     with pytest.raises(NotFound):
-        do(site, lambda api, db, me: api.group_ids(db, me, ["theirs"]))
+        in_transaction(site, lambda api, db, me: api.group_ids(db, me, ["theirs"]))
     ids = [second["id"], foreign["id"]]
-    names = do(site, lambda api, db, me: api.group_names(db, me, ids))
+    names = in_transaction(site, lambda api, db, me: api.group_names(db, me, ids))
     assert names == {second["id"]: "web"}
 
 
@@ -71,18 +73,18 @@ def test_created_port_is_bound_and_has_default_group(either: NetworkHarness) -> 
     """The port gets an address, and its host is notified in the same transaction."""
     network, subnet = either.network()
     either.host("node1")
-    mark = either.service.changes.feed.mark
-    port = created(either, network)
-    assert either.service.changes.feed.mark == mark + 1
+    mark = either.service.changes.notifier.mark
+    port = create_port(either, network)
+    assert either.service.changes.notifier.mark == mark + 1
     assert port.addresses == ((subnet["id"], "10.0.0.2"),)
     assert (port.device_id, port.device_owner, port.status) == ("server-1", "compute:nova", "DOWN")
     assert port.project_id == PROJECTS["demo"]
     assert len(port.group_ids) == 1
     assert port.id in [sent_port.id for sent_port in either.state("node1").networks[0].ports]
-    assert do(either, lambda api, db, _: api.ports(db, [port.id, "none"])) == [port]
-    assert do(either, lambda api, db, me: api.port(db, me, port.id)) == port
+    assert in_transaction(either, lambda api, db, _: api.ports(db, [port.id, "none"])) == [port]
+    assert in_transaction(either, lambda api, db, me: api.port(db, me, port.id)) == port
     with pytest.raises(NotFound):
-        do(either, lambda api, db, me: api.port(db, me, port.id), "other")
+        in_transaction(either, lambda api, db, me: api.port(db, me, port.id), "other")
 
 
 def test_port_is_created_with_caller_permissions(site: NetworkHarness) -> None:
@@ -90,28 +92,30 @@ def test_port_is_created_with_caller_permissions(site: NetworkHarness) -> None:
     shared, _ = site.network(who="admin", cidr="10.5.0.0/29")
     site.update("network", shared["id"], who="admin", shared=True)
     with pytest.raises(Refused, match="disallowed by policy"):
-        created(site, shared, address="10.5.0.5")
+        create_port(site, shared, address="10.5.0.5")
     foreign, _ = site.network(who="other", cidr="10.6.0.0/24")
     with pytest.raises(NotFound):
-        created(site, foreign)
+        create_port(site, foreign)
     with pytest.raises(Refused):
-        created(site, shared, project_id=PROJECTS["other"])
+        create_port(site, shared, project_id=PROJECTS["other"])
     private, _ = site.network()
-    assert created(site, private, address="10.0.0.9").addresses[0][1] == "10.0.0.9"
+    assert create_port(site, private, address="10.0.0.9").addresses[0][1] == "10.0.0.9"
     with pytest.raises(Conflict) as refused:
-        created(site, private, address="10.0.0.9")
+        create_port(site, private, address="10.0.0.9")
     assert refused.value.code == "IpAddressInUse"
     for _ in range(4):
-        created(site, shared)
+        create_port(site, shared)
     with pytest.raises(Refused) as full:
-        created(site, shared)
+        create_port(site, shared)
     assert full.value.code == "IpAddressGenerationFailure"
     assert not isinstance(full.value, Conflict)
     site.admin("PUT", f"/quotas/{PROJECTS['demo']}", {"quota": {"port": 1}})
     with pytest.raises(Refused) as over:
-        created(site, private)
+        create_port(site, private)
     assert over.value.code == "OverQuota"
-    assert created(site, private, project_id=PROJECTS["other"], who="admin").project_id == "e" * 32
+    assert (
+        create_port(site, private, project_id=PROJECTS["other"], who="admin").project_id == "e" * 32
+    )
 
 
 def test_port_belongs_to_one_device(either: NetworkHarness) -> None:
@@ -119,27 +123,27 @@ def test_port_belongs_to_one_device(either: NetworkHarness) -> None:
     network, _ = either.network()
     either.host("node1")
     port_id = either.make("port", network_id=network["id"])["id"]
-    port = do(either, lambda api, db, me: api.bind_port(db, me, port_id, ON_NODE1))
+    port = in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, ON_NODE1))
     assert port.device_id == "server-1"
     either.report("node1")
     with pytest.raises(Conflict) as refused:
-        do(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
+        in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
     assert refused.value.code == "PortInUse"
-    do(either, lambda api, db, _: api.release_port(db, port_id, "server-2"))
-    do(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
+    in_transaction(either, lambda api, db, _: api.release_port(db, port_id, "server-2"))
+    in_transaction(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
     assert either.show("port", port_id)["status"] == "ACTIVE"
-    moved = do(either, lambda api, db, me: api.bind_port(db, me, port_id, ON_NODE2))
-    assert moved == do(either, lambda api, db, me: api.port(db, me, port_id))
+    moved = in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, ON_NODE2))
+    assert moved == in_transaction(either, lambda api, db, me: api.port(db, me, port_id))
     assert moved.status == "DOWN"
-    do(either, lambda api, db, me: api.bind_port(db, me, port_id, NOWHERE))
-    do(either, lambda api, db, _: api.release_port(db, port_id, "server-1"))
+    in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, NOWHERE))
+    in_transaction(either, lambda api, db, _: api.release_port(db, port_id, "server-1"))
     free = either.show("port", port_id)
     assert (free["device_id"], free["device_owner"], free["binding:host_id"]) == ("", "", "")
-    do(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
-    do(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
-    do(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
+    in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
+    in_transaction(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
+    in_transaction(either, lambda api, db, _: api.delete_port(db, port_id, "server-2"))
     with pytest.raises(NotFound):
-        do(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
+        in_transaction(either, lambda api, db, me: api.bind_port(db, me, port_id, ANOTHER))
 
 
 def test_port_of_other_project_cannot_be_bound(site: NetworkHarness) -> None:
@@ -147,36 +151,36 @@ def test_port_of_other_project_cannot_be_bound(site: NetworkHarness) -> None:
     network, _ = site.network()
     site.update("network", network["id"], who="admin", shared=True)
     foreign = site.make("port", who="other", network_id=network["id"])["id"]
-    assert do(site, lambda api, db, me: api.port(db, me, foreign)).id == foreign
+    assert in_transaction(site, lambda api, db, me: api.port(db, me, foreign)).id == foreign
     with pytest.raises(Refused, match="disallowed by policy"):
-        do(site, lambda api, db, me: api.bind_port(db, me, foreign, ON_NODE1))
+        in_transaction(site, lambda api, db, me: api.bind_port(db, me, foreign, ON_NODE1))
 
 
 def test_groups_of_a_port_are_replaced(site: NetworkHarness) -> None:
     """The new groups must belong to the port's project."""
     network, _ = site.network()
-    port = created(site, network)
+    port = create_port(site, network)
     group = site.make("security_group", name="web")["id"]
-    do(site, lambda api, db, me: api.set_groups(db, me, port.id, [group]))
+    in_transaction(site, lambda api, db, me: api.set_groups(db, me, port.id, [group]))
     assert site.show("port", port.id)["security_groups"] == [group]
     foreign = site.make("security_group", who="other", name="theirs")["id"]
     with pytest.raises(NotFound):
-        do(site, lambda api, db, me: api.set_groups(db, me, port.id, [foreign]))
+        in_transaction(site, lambda api, db, me: api.set_groups(db, me, port.id, [foreign]))
 
 
 def test_failed_transaction_leaves_no_state(site: NetworkHarness) -> None:
     """A rollback leaves no port and sends no notification to hosts."""
     network, _ = site.network()
-    mark = site.service.changes.feed.mark
+    mark = site.service.changes.notifier.mark
 
     async def failing(api: PortAPI, db: Connection, me: RequestContext) -> None:
         await api.create_port(db, me, network["id"], ON_NODE1, project_id=PROJECTS["demo"])
         raise ZeroDivisionError
 
     with contextlib.suppress(ZeroDivisionError):
-        do(site, failing)
+        in_transaction(site, failing)
     assert site.list("port") == []
-    assert site.service.changes.feed.mark == mark
+    assert site.service.changes.notifier.mark == mark
 
 
 def test_subscribers_are_notified_of_port_changes(site: NetworkHarness) -> None:
@@ -201,7 +205,7 @@ def test_subscribers_are_notified_of_port_changes(site: NetworkHarness) -> None:
     network, subnet = site.network()
     outside = site.outside()
     site.router(subnet, outside=outside)
-    port = created(site, network).id
+    port = create_port(site, network).id
     changed = [(Event.AFTER_UPDATE, [port])]
     assert drain_events() == []
     site.update("port", port, name="renamed")

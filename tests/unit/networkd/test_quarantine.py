@@ -8,7 +8,7 @@ import pytest
 
 from networkd.port_api import Binding
 from tests.support.network_harness import Item, NetworkHarness
-from tests.support.network_ports import created, do
+from tests.support.network_ports import create_port, in_transaction
 
 
 def address_of(port: Item) -> str:
@@ -24,7 +24,7 @@ def test_address_is_quarantined_until_host_confirms_release(either: NetworkHarne
     """
     either.host("node1")
     network, subnet = either.network()
-    port = created(either, network)
+    port = create_port(either, network)
     assert port.addresses == ((subnet["id"], "10.0.0.2"),)
     either.report("node1")
     old = either.state("node1")
@@ -50,9 +50,9 @@ def test_port_deleted_between_reports_is_released_by_next_report(
     """The host never received the port, so it reports the same state as before."""
     site.host("node1")
     network, _ = site.network()
-    created(site, network, binding=Binding("other", "compute:nova", "node1"))
+    create_port(site, network, binding=Binding("other", "compute:nova", "node1"))
     site.report("node1")
-    port = created(site, network)
+    port = create_port(site, network)
     address = port.addresses[0][1]
     site.call("DELETE", f"/ports/{port.id}")
     assert address_of(site.make("port", network_id=network["id"])) != address
@@ -64,7 +64,7 @@ def test_replaced_address_is_quarantined(site: NetworkHarness) -> None:
     """The quarantine applies only to other ports, so the same port may reuse it."""
     site.host("node1")
     network, _ = site.network()
-    port = created(site, network).id
+    port = create_port(site, network).id
     site.report("node1")
     for address in ("10.0.0.50", "10.0.0.2", "10.0.0.50"):
         changed = site.update("port", port, fixed_ips=[{"ip_address": address}])
@@ -81,17 +81,17 @@ def test_address_is_free_immediately_if_no_host_can_use_it(site: NetworkHarness)
     agent.
     """
     network, _ = site.network()
-    first = created(site, network)
+    first = create_port(site, network)
     site.call("DELETE", f"/ports/{first.id}")
     site.host("node1")
-    second = created(site, network)
-    do(site, lambda api, db, _: api.delete_port(db, second.id, second.device_id))
-    third = created(site, network)
+    second = create_port(site, network)
+    in_transaction(site, lambda api, db, _: api.delete_port(db, second.id, second.device_id))
+    third = create_port(site, network)
     site.call("DELETE", f"/ports/{third.id}")
-    assert created(site, network).addresses != first.addresses
+    assert create_port(site, network).addresses != first.addresses
     for agent in site.admin("GET", "/agents").body["agents"]:
         site.admin("DELETE", f"/agents/{agent['id']}")
-    fourth = created(site, network)
+    fourth = create_port(site, network)
     assert first.addresses == second.addresses == third.addresses == fourth.addresses
 
 
@@ -153,7 +153,7 @@ def test_address_is_quarantined_for_every_previous_host(either: NetworkHarness, 
     """The port moves to another host, is unbound, and is then deleted."""
     hosts = {either.host("node1"), either.host("node2")}
     network, _ = either.network()
-    port = created(either, network)
+    port = create_port(either, network)
     for host in ("node2", ""):
         bound: dict[str, Any] = {"binding:host_id": host}
         assert either.update("port", port.id, who="admin", **bound).status == 200

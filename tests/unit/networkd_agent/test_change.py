@@ -7,7 +7,7 @@ import re
 from hypothesis import given, settings
 
 from networkd.contract import HostState
-from networkd.plan.change import Part, change, parts_of
+from networkd.plan.change import Part, diff_table, parse_table
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import Table
 from networkd.plan.state import plan
@@ -28,7 +28,7 @@ class ModelTable:
         self.heads: dict[str, tuple[str, str]] = {}
         self.rules: dict[str, list[str]] = {}
         self.elements: dict[str, dict[str, str]] = {}
-        for part in parts_of(text).values():
+        for part in parse_table(text).values():
             self.heads[part.name] = (part.kind, part.head)
             self.rules[part.name] = list(part.rules)
             self.elements[part.name] = dict(part.elements)
@@ -86,13 +86,13 @@ def test_incremental_change_transforms_any_table_into_any_other(
     """The kernel must accept each command, and an unchanged table needs no commands."""
     old, new = tables_of(before), tables_of(after)
     for key in old.keys() & new.keys():
-        commands = change(old[key], new[key])
+        commands = diff_table(old[key], new[key])
         assert commands is not None
         model = ModelTable(old[key].text)
         for command in commands.splitlines():
             model.perform(command)
-        assert model.parts() == parts_of(new[key].text)
-        assert change(new[key], new[key]) == ""
+        assert model.parts() == parse_table(new[key].text)
+        assert diff_table(new[key], new[key]) == ""
 
 
 def test_table_is_replaced_if_it_cannot_be_changed_in_place() -> None:
@@ -101,7 +101,7 @@ def test_table_is_replaced_if_it_cannot_be_changed_in_place() -> None:
     before = Table("inet", "rs_x", head)
     for text in (head.replace("priority 0", "priority 1"), "counter packets", "chain one { drop"):
         after = Table("inet", "rs_x", text)
-        assert change(before, after) is None
+        assert diff_table(before, after) is None
         assert "delete table inet rs_x" in transaction(Rules("", (after,), known=(before,)))
     after = Table("inet", "rs_x", head.replace("drop", "accept"))
     assert "delete table" in transaction(Rules("", (after,)))

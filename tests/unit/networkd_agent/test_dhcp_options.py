@@ -104,7 +104,7 @@ def test_option_names_match_dnsmasq(version: int, topic: str, tmp_path: Path) ->
     assert dnsmasq_options == dhcp_options.NAMES[version]
     for name, number in dnsmasq_options.items():
         value = "text"
-        if number in dhcp_options.ADDRESSES[version]:
+        if number in dhcp_options.ADDRESS_OPTIONS[version]:
             value = "192.0.2.7" if version == 4 else "[2001:db8::1]"
         (tmp_path / "options").write_text(
             f"dhcp-option={dhcp_options.line(name, value, version)}\n"

@@ -9,8 +9,8 @@ from networkd.contract import HostState
 from networkd.plan.diff import (
     EMPTY_NAMESPACE,
     ObservedNamespace,
+    address_conflicts,
     can_update_in_place,
-    clashes,
     is_managed_link,
     steps,
 )
@@ -184,10 +184,10 @@ def test_address_that_clashes_with_machine_network_is_skipped() -> None:
     observed = ObservedNamespace(
         links=links, addresses={"rs99999999aaaa": frozenset({"172.24.4.1/24"})}
     )
-    assert list(clashes(desired, observed)) == [(name, "172.24.4.1/24")]
+    assert list(address_conflicts(desired, observed)) == [(name, "172.24.4.1/24")]
     assert steps(desired, observed, HOST) == ([], [])
     free = ObservedNamespace(
         links=links, addresses={"eth0": frozenset({"192.0.2.1/24", "2001:db8::1/64"})}
     )
-    assert clashes(desired, free) == {}
+    assert address_conflicts(desired, free) == {}
     assert [type(step) for step in steps(desired, free, HOST)[1]] == [AddAddress]

@@ -16,7 +16,7 @@ from networkd.agent.dnsmasq import (
     find_pid,
     orphaned_leases,
     parse_leases,
-    replace,
+    replace_file,
 )
 from networkd.contract import Address, DhcpOption, Network, Port, Route, Router, RouterPort, Subnet
 from networkd.plan import dhcp, router_advertisements
@@ -282,9 +282,9 @@ def test_orphaned_leases_are_detected() -> None:
 
 def test_files_are_replaced_atomically_and_only_if_changed(tmp_path: Path) -> None:
     path = tmp_path / "hosts"
-    assert replace(path, "a\n")
-    assert not replace(path, "a\n")
-    assert replace(path, "b\n")
+    assert replace_file(path, "a\n")
+    assert not replace_file(path, "a\n")
+    assert replace_file(path, "b\n")
     assert [entry.name for entry in tmp_path.iterdir()] == ["hosts"]
 
 

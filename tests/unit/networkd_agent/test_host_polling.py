@@ -44,7 +44,7 @@ def test_daemon_exits_when_a_task_fails() -> None:
     async def serve() -> None:
         stop_signal = asyncio.create_task(asyncio.sleep(3600))
         works = [asyncio.create_task(coroutine) for coroutine in (asyncio.sleep(3600), fails())]
-        await daemon.while_running(stop_signal, works)
+        await daemon.wait_for_stop_or_failure(stop_signal, works)
 
     with pytest.raises(Unavailable):
         asyncio.run(serve())

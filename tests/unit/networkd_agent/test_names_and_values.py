@@ -24,10 +24,10 @@ def test_device_names_fit_in_fifteen_characters() -> None:
     device_names += [names.uplink_veth("public"), names.machine_veth(HOST, "public")]
     assert all(len(name) <= 15 for name in device_names)
     assert len(set(device_names)) == len(device_names)
-    assert all(name.startswith(names.KINDS) for name in device_names[:-1])
+    assert all(name.startswith(names.LINK_PREFIXES) for name in device_names[:-1])
     assert names.network_namespace(HOST, ID) == "rs-1a2b3c4d-n-0b6a8f1e"
     assert names.router_namespace(HOST, ID) == "rs-1a2b3c4d-r-0b6a8f1e"
-    assert names.mark(HOST) == "1a2b3c4d"
+    assert names.cloud_suffix(HOST) == "1a2b3c4d"
 
 
 @given(st.sets(st.uuids().map(str), max_size=30), st.uuids().map(str))
@@ -35,7 +35,7 @@ def test_assigned_numbers_are_unique_and_stable(ids: set[str], another: str) -> 
     """Adding an ID changes no other number, unless its number collides with one."""
     before, after = names.assign_numbers(ids), names.assign_numbers(ids | {another})
     assert len(set(after.values())) == len(after)
-    assert all(0 < number <= names.NUMBERS for number in after.values())
+    assert all(0 < number <= names.NUMBER_MAX for number in after.values())
     moved = [identifier for identifier in before if before[identifier] != after[identifier]]
     assert len(moved) <= 1
 

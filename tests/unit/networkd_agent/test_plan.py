@@ -11,7 +11,7 @@ from core.errors import Corrupt
 from core.installation import Config, Installation
 from networkd.agent import prerequisites
 from networkd.agent import settings as agent_settings
-from networkd.agent.metadata import safe_path
+from networkd.agent.metadata import is_safe_path
 from networkd.contract import (
     Address,
     FloatingIp,
@@ -244,9 +244,9 @@ def test_metadata_client_is_identified_by_network_and_address() -> None:
 @pytest.mark.parametrize("path", ["/../x", "/a/%2e%2e/b", "/a/..%2fb", "/a\\..\\b", "/./a", "x"])
 def test_metadata_paths_cannot_escape_the_port_prefix(path: str) -> None:
     """Path traversal is rejected in every encoding."""
-    assert not safe_path(path)
-    assert safe_path("/openstack/latest/meta_data.json")
-    assert safe_path("/")
+    assert not is_safe_path(path)
+    assert is_safe_path("/openstack/latest/meta_data.json")
+    assert is_safe_path("/")
 
 
 def config(listen: str | None) -> Config:

@@ -7,7 +7,7 @@ import struct
 from hypothesis import given
 from hypothesis import strategies as st
 
-from networkd.agent.watch import DELLINK, IFNAME, removed
+from networkd.agent.watch import DELLINK, IFNAME, removed_links
 
 
 def message(kind: int, name: str) -> bytes:
@@ -21,11 +21,11 @@ def message(kind: int, name: str) -> bytes:
 def test_only_removed_interfaces_are_reported() -> None:
     """One datagram may contain several messages."""
     data = message(DELLINK, "tap1") + message(16, "tap2") + message(DELLINK, "leg12345678-01")
-    assert list(removed(data)) == ["tap1", "leg12345678-01"]
+    assert list(removed_links(data)) == ["tap1", "leg12345678-01"]
 
 
 @given(st.binary(max_size=100), st.integers(0, 60))
 def test_any_datagram_is_parsed_without_error(data: bytes, cut: int) -> None:
     """Parsing must terminate on truncated or malformed input."""
-    list(removed(data))
-    list(removed(message(DELLINK, "tap1")[:cut] + data))
+    list(removed_links(data))
+    list(removed_links(message(DELLINK, "tap1")[:cut] + data))

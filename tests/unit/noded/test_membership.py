@@ -14,7 +14,7 @@ from core.errors import Conflict, Corrupt, Refused
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.membership import Member, decode_signed, encode_signed
-from core.rpc.mtls import AUTHORITY_KEY, KEY, ROSTER, Trust
+from core.rpc.mtls import AUTHORITY_KEY, KEY, MEMBERSHIP_FILE, Trust
 from core.rpc.node_key import node_key
 from noded import certificate_authority, device_cluster_record, primary, wire
 from noded.conductor import RingFiles
@@ -232,15 +232,15 @@ def test_primary_with_stale_membership_list_rejects_changes(
 
     A newer list from any node is accepted because of its signature.
     """
-    old = (alpha.identity / ROSTER).read_bytes()
+    old = (alpha.identity / MEMBERSHIP_FILE).read_bytes()
     beta = add_node(alpha, tmp_path / "beta", "beta")
     store = RingStore(alpha.ring)
     apply(store)
-    (alpha.identity / ROSTER).write_bytes(old)
+    (alpha.identity / MEMBERSHIP_FILE).write_bytes(old)
     with pytest.raises(Refused, match="lacks beta"):
         add_node(alpha, tmp_path / "gamma", "gamma", "h:9")
     trust = Trust(alpha.identity)
-    accept_membership(trust, store, (beta.identity / ROSTER).read_bytes())
+    accept_membership(trust, store, (beta.identity / MEMBERSHIP_FILE).read_bytes())
     assert trust.admits("beta")
     accept_membership(trust, store, old)
     assert trust.admits("beta")
@@ -342,7 +342,7 @@ def test_membership_list_not_signed_by_the_primary_is_rejected(
 ) -> None:
     """This covers a modified list and one signed by another cloud's primary node."""
     pem = primary.authority_pem(alpha.identity)
-    data = (alpha.identity / ROSTER).read_bytes()
+    data = (alpha.identity / MEMBERSHIP_FILE).read_bytes()
     assert certificate_authority.verify(pem, data).roster == primary.membership_of(alpha)
     signed = decode_signed(data)
     evil = signed.roster.with_member(Member("evil", "tls:h:1", 1, 1))
@@ -350,7 +350,7 @@ def test_membership_list_not_signed_by_the_primary_is_rejected(
         certificate_authority.verify(pem, encode_signed(signed._replace(roster=evil)))
     other = create_primary(tmp_path / "other")
     with pytest.raises(Corrupt, match="not signed"):
-        certificate_authority.verify(pem, (other.identity / ROSTER).read_bytes())
+        certificate_authority.verify(pem, (other.identity / MEMBERSHIP_FILE).read_bytes())
 
 
 def test_invalid_public_key_gets_no_certificate(alpha: Installation) -> None:
@@ -376,19 +376,21 @@ def test_restored_data_directory_recovers_ring_and_members_from_devices(
         path.mkdir(parents=True)
         (path / "device.json").write_bytes(msgspec.json.encode(identity))
     shutil.copytree(alpha.ring, tmp_path / "ring")
-    old = (alpha.identity / ROSTER).read_bytes()
+    old = (alpha.identity / MEMBERSHIP_FILE).read_bytes()
     add_node(alpha, tmp_path / "beta", "beta")
     apply(store)
     newest = store.current()
     assert newest is not None
-    device_cluster_record.copy_membership_to_devices(alpha, (alpha.identity / ROSTER).read_bytes())
+    device_cluster_record.copy_membership_to_devices(
+        alpha, (alpha.identity / MEMBERSHIP_FILE).read_bytes()
+    )
     device_cluster_record.copy_membership_to_devices(alpha, old)
     (alpha.data / newest.devices[0].path / "ring").write_bytes(encode_epoch(newest))
     (alpha.data / newest.devices[1].path / "ring").write_bytes(b"damaged")
     expected_draft = store.draft()
     shutil.rmtree(alpha.ring)
     shutil.copytree(tmp_path / "ring", alpha.ring)
-    (alpha.identity / ROSTER).write_bytes(old)
+    (alpha.identity / MEMBERSHIP_FILE).write_bytes(old)
     device_cluster_record.adopt_newer(alpha)
     assert store.numbers()[-1] == newest.number
     assert store.draft() == expected_draft

@@ -16,7 +16,7 @@ from blockd.backup import manifest
 from core.errors import Corrupt
 from core.installation import Config, Secrets
 from core.rpc.membership import Member, Membership, Signed, decode_signed, encode_signed
-from core.rpc.mtls import AUTHORITY_KEY, ROSTER
+from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE
 from noded import certificate_authority, primary, wire
 from ring.build import build
 from ring.draft import decode_draft, encode_draft
@@ -87,7 +87,7 @@ def test_newer_membership_list_keeps_its_signature(tmp_path: Path) -> None:
     """The signature covers unknown fields too, so fields added by others are rejected."""
     alpha = create_primary(tmp_path / "alpha")
     pem = primary.authority_pem(alpha.identity)
-    document = json.loads((alpha.identity / ROSTER).read_bytes())
+    document = json.loads((alpha.identity / MEMBERSHIP_FILE).read_bytes())
     newer = document | {"roster": with_more(document["roster"])}
     with pytest.raises(Corrupt, match="not signed"):
         certificate_authority.verify(pem, json.dumps(newer).encode())

@@ -8,7 +8,7 @@ from core.errors import Unavailable
 from core.http.server import Request
 from core.observability.metrics import Metrics
 from core.runtime.daemon_state import DaemonState
-from noded.scraping import scraped
+from noded.scraping import scrape_processes
 
 
 def state(name: str, port: int) -> DaemonState:
@@ -28,7 +28,7 @@ async def exposition(port: int) -> str:
 
 def test_each_sample_is_labelled_with_node_and_process() -> None:
     states = [state("apid", 2), state("proxy-0", 1), state("supervisor", 0)]
-    samples = asyncio.run(scraped(states, "one", exposition))
+    samples = asyncio.run(scrape_processes(states, "one", exposition))
     values = {(row.labels["__name__"], row.labels["process"]): row.value for row in samples}
     assert values["ringstack_devices", "apid"] == 4
     assert values["ringstack_request_seconds_count", "apid"] == 1

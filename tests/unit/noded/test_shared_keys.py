@@ -29,7 +29,7 @@ def exchanged(nodes: list[Secrets], requester: int, responder: int, *, ends: boo
     """Let one node fetch another's keys. Only exchanges with the primary node happen."""
     if 0 in {requester, responder} and requester != responder:
         nodes[requester] = keyring_after_exchange(
-            nodes[requester], nodes[responder], ends=ends, is_keeper=requester == 0
+            nodes[requester], nodes[responder], ends=ends, is_primary=requester == 0
         )
 
 
@@ -96,8 +96,8 @@ def test_nodes_exchange_key_files(tmp_path: Path) -> None:
     primary_keys, other_keys = SharedKeys(primary_node), SharedKeys(other)
     for _ in range(2):
         assert primary_keys.digest() != other_keys.digest()
-        primary_keys.merge(other_keys.read(), is_keeper=True)
-        assert other_keys.merge(primary_keys.read(), is_keeper=False)
+        primary_keys.merge(other_keys.read(), is_primary=True)
+        assert other_keys.merge(primary_keys.read(), is_primary=False)
         assert primary_keys.digest() == other_keys.digest()
         assert set(apart.values()) <= set(keyring.read(primary_node.volume_keys).values())
         keyring.rotate(primary_node.object_keys, ENV, 100)
@@ -109,8 +109,8 @@ def test_invalid_keys_are_not_accepted(tmp_path: Path) -> None:
     installation = Installation(tmp_path)
     keys = SharedKeys(installation)
     with pytest.raises(Corrupt):
-        keys.merge({"objects": {1: b"short"}}, is_keeper=False)
-    assert not keys.merge({"../x": {1: b"k" * 32}}, is_keeper=False)
+        keys.merge({"objects": {1: b"short"}}, is_primary=False)
+    assert not keys.merge({"../x": {1: b"k" * 32}}, is_primary=False)
     assert not (tmp_path / "x").exists()
 
 
@@ -120,12 +120,12 @@ def test_unreadable_keys_do_not_block_other_key_types(tmp_path: Path) -> None:
     for directory in (primary_node.keys, primary_node.object_keys):
         keyring.create(directory, ENV)
     primary_keys, other_keys = SharedKeys(primary_node), SharedKeys(other)
-    other_keys.merge(primary_keys.read(), is_keeper=False)
+    other_keys.merge(primary_keys.read(), is_primary=False)
     (other.keys / "1").chmod(0o644)
     for directory in (primary_node.keys, primary_node.object_keys):
         keyring.rotate(directory, ENV)
-    assert other_keys.merge(primary_keys.read(), is_keeper=False) == ["objects"]
+    assert other_keys.merge(primary_keys.read(), is_primary=False) == ["objects"]
     assert primary_keys.digest() != other_keys.digest()
     (other.keys / "1").chmod(0o600)
-    assert other_keys.merge(primary_keys.read(), is_keeper=False) == ["token"]
+    assert other_keys.merge(primary_keys.read(), is_primary=False) == ["token"]
     assert primary_keys.digest() == other_keys.digest()

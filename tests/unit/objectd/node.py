@@ -92,7 +92,7 @@ class Node:
         await self.start()
 
     async def call(self, operation: int, message: Any, body: bytes = b"") -> Frame:
-        return await self.link.ask(operation, 0, wire.encode(message), body)
+        return await self.link.request(operation, 0, wire.encode(message), body)
 
     async def prepare(self, name: bytes, at: bytes, want: int = wire.WANT_ALL) -> Frame:
         return await self.call(wire.PREPARE, wire.Prepare(RANGE, name, at, want))

@@ -14,7 +14,7 @@ from core.limits import MIB
 from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES, Device
 from objectd.maintenance import compact
-from objectd.maintenance.compact import Candidate, choose
+from objectd.maintenance.compact import Candidate, choose_segment
 from objectd.rpc.ring import purge_partition
 from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
@@ -34,16 +34,16 @@ BIG = b"x" * MIB
     ),
     st.one_of(st.none(), st.integers(-MIB, 400 * MIB)),
 )
-def test_choose_picks_the_deadest_segment_that_fits(sizes, room_bytes) -> None:
+def test_choose_picks_the_deadest_segment_that_fits(sizes, budget_bytes) -> None:
     """The segment must be worth copying, fit in the free space and have the lowest live share."""
     candidates = [Candidate(n, total, live) for n, (total, live) in enumerate(sizes)]
-    chosen = choose(candidates, ratio_max=0.6, room_bytes=room_bytes)
+    chosen = choose_segment(candidates, ratio_max=0.6, budget_bytes=budget_bytes)
     worth = [
         candidate
         for candidate in candidates
         if candidate.total_bytes - candidate.live_bytes >= compact.DEAD_BYTES_MIN
         and candidate.live_bytes <= 0.6 * candidate.total_bytes
-        and (room_bytes is None or candidate.live_bytes <= max(0, room_bytes))
+        and (budget_bytes is None or candidate.live_bytes <= max(0, budget_bytes))
     ]
     if not worth:
         assert chosen is None
@@ -174,7 +174,7 @@ def test_partition_purged_during_compaction_stays_purged() -> None:
 
             copying = compact.compact_segment(device, 1)
             await asyncio.gather(copying, forget(device, delay_ms / 1000), return_exceptions=True)
-            await device.log.idle()
+            await device.log.wait_idle()
             assert await node.names() == []
             node.server.frames.close()
             node.link.close()
@@ -201,15 +201,15 @@ def test_corrupt_blob_keeps_its_segment_until_replaced() -> None:
         assert done == [1, 2]
         assert node.device.log.segments == [1, 3]
         assert (await node.get_blob(b"b" * 16)).status == wire.CORRUPT
-        assert not node.device.has_good(b"b" * 16, 0)
-        [lost] = node.device.damage.report(9).pieces
+        assert not node.device.has_intact_piece(b"b" * 16, 0)
+        [lost] = node.device.damage.unrepaired(9).pieces
         assert (lost.blob, lost.total) == (b"b" * 16, 11)
         [quarantined] = node.disk.list_directory("quarantine")
         assert b"b" * 16 in (node.disk.read_file(f"quarantine/{quarantined}") or b"")
         await node.put_blob(b"b" * 16, b"will be good")
         assert await compact.compact_once(node.device, ratio_max=0.8) == 1
         assert node.device.log.segments == [3]
-        assert node.device.damage.report(9).pieces == []
+        assert node.device.damage.unrepaired(9).pieces == []
         assert (await node.get_blob(b"f" * 16)).status == wire.OK
 
     on_node(work)

@@ -53,7 +53,7 @@ def test_failed_device_serves_reads_and_reopens_once_writable() -> None:
         opened = [node.device]
         released: list[bool] = []
         node.device.release = lambda: released.append(True)
-        DeviceMaintenance(node.server, opened, may_open).begin(node.device)
+        DeviceMaintenance(node.server, opened, may_open).add_device(node.device)
         assert (await node.accept(b"n", ballot(5), body_parts(1))).status == wire.OK
         node.platter.write_errno = errno.EIO
         assert (await node.accept(b"m", ballot(5), body_parts(2))).status == wire.FAILED
@@ -90,13 +90,13 @@ def test_device_removed_from_the_ring_is_closed(*, has_failed: bool) -> None:
         released: list[bool] = []
         node.device.release = lambda: released.append(True)
         care = DeviceMaintenance(node.server, opened, never)
-        care.begin(node.device)
+        care.add_device(node.device)
         if has_failed:
             node.platter.write_errno = errno.EIO
             assert (await node.accept(b"m", ballot(5), body_parts(2))).status == wire.FAILED
             await asyncio.sleep(10)
         for _ in range(2):
-            care.leave(node.device)
+            care.remove_device(node.device)
             await asyncio.sleep(1)
         assert (opened, released, node.server.devices) == ([], [True], {})
 
@@ -129,11 +129,11 @@ def test_device_is_not_reopened_while_a_write_is_in_flight() -> None:
             return True
 
         opened = [node.device]
-        DeviceMaintenance(node.server, opened, usable).begin(node.device)
+        DeviceMaintenance(node.server, opened, usable).add_device(node.device)
         node.platter.faults = world.faults._replace(disk_s=60.0)
         late = asyncio.create_task(node.put_blob(b"b" * 16, b"late"))
         await asyncio.sleep(1)
-        node.device.index_is_bad(Corrupt(BAD_ROW, "it rots"))
+        node.device.on_index_corrupt(Corrupt(BAD_ROW, "it rots"))
         await asyncio.sleep(20)
         assert opened
         await late
@@ -172,11 +172,11 @@ def test_one_bad_sector_is_damage_and_many_are_a_failure() -> None:
         node = await Node(world).start()
         damage = node.device.damage
         assert all(
-            damage.read_failed(OSError(errno.EIO, "sector")) for _ in range(READS_FAILED_MAX)
+            damage.record_read_error(OSError(errno.EIO, "sector")) for _ in range(READS_FAILED_MAX)
         )
-        assert not damage.read_failed(OSError(errno.ENOMEM, "no memory"))
+        assert not damage.record_read_error(OSError(errno.ENOMEM, "no memory"))
         assert node.device.status().writable
-        assert not damage.read_failed(OSError(errno.EIO, "sector"))
+        assert not damage.record_read_error(OSError(errno.EIO, "sector"))
         assert not node.device.status().writable
 
     run(main)
@@ -242,7 +242,7 @@ def test_device_error_does_not_block_maintenance_of_others() -> None:
     """This must hold for unexpected exceptions too."""
 
     class Odd(SimDisk):
-        def set_aside(self) -> int:
+        def reserve_space(self) -> int:
             raise LookupError("nobody expects this")
 
     async def main(world: World) -> None:
@@ -258,7 +258,7 @@ def test_device_error_does_not_block_maintenance_of_others() -> None:
         good.write_ceiling(1, lambda _: None)
         await asyncio.sleep(2 * compact.CHECK_S)
         assert not task.done()
-        assert good.unhinted == {1}  # The segment was considered for a hint.
+        assert good.hint_checked == {1}  # The segment was considered for a hint.
 
     run(main)
 
@@ -283,7 +283,7 @@ def test_device_with_missing_directory_accepts_no_more_writes() -> None:
         async def never(device: Device) -> bool:
             return False
 
-        DeviceMaintenance(node.server, [node.device], never).begin(node.device)
+        DeviceMaintenance(node.server, [node.device], never).add_device(node.device)
         assert (await node.accept(b"n", ballot(5), body_parts(1))).status == wire.OK
         for path in list(node.platter.files):
             if path.endswith(".seg"):

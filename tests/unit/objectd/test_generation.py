@@ -126,7 +126,7 @@ def test_records_purged_during_a_pass_are_still_listed() -> None:
         await begin(node, 1)
         answers: list[OSError | None] = []
         node.device.reclaim.write_forget(RANGE, [(b"a", ballot(5))], answers.append)
-        await node.device.log.idle()
+        await node.device.log.wait_idle()
         assert answers == [None]
         assert node.device.register(RANGE, b"a") is None
         assert await naming(node, 1) == [meta_of(5)]
@@ -193,7 +193,7 @@ def test_generation_applies_as_soon_as_its_write_is_queued() -> None:
         answers: list[OSError | None] = []
         node.device.generation.raise_to(1, answers.append)
         assert await name(node, b"a", 5, basis=0, stamp=0) == wire.REFUSED
-        await node.device.log.idle()
+        await node.device.log.wait_idle()
         assert answers == [None]
         assert await naming(node, 1) == []
 

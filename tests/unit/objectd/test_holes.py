@@ -76,7 +76,7 @@ def test_holes_are_not_treated_as_damage() -> None:
         await seal(node)
         assert await punch_dead_blobs(node.device) == COUNT // 2 * MIB
         assert await punch_dead_blobs(node.device) == 0
-        assert await Scrub(node.device, rate_bytes_s=1e12).round() == 0
+        assert await Scrub(node.device, rate_bytes_s=1e12).run_round() == 0
         assert not node.device.damage.broken_segments
         node.platter.capacity_bytes = 1 << 30
         await compact.compact_segment(node.device, 1)

@@ -77,7 +77,7 @@ def test_fragment_tallies_match_stored_fragments() -> None:
             for fragment in (1, 2):
                 row = by_place[1, partition, fragment]
                 assert (row.pieces, row.size_bytes) == (len(blobs), 160 * len(blobs))
-                assert row.digest == rows.fold(bytes(16), *map(rows.piece_digest, blobs))
+                assert row.digest == rows.xor_digests(bytes(16), *map(rows.piece_digest, blobs))
         check_tallies(node.device)
 
     on_node(work)

@@ -18,7 +18,7 @@ from objectd.device import Device
 from objectd.identity import DeviceIdentity, read_identity
 from objectd.log import record as records
 from objectd.main import DeviceOpener, check_device_path, check_identity, lock_device, open_device
-from objectd.maintenance.compact import upkeep
+from objectd.maintenance.compact import run_maintenance
 from objectd.state import DeviceState, read_state, save_state
 from ring.build import build, build_all
 from ring.draft import Draft
@@ -157,11 +157,11 @@ def test_bad_device_does_not_block_the_others(tmp_path: Path) -> None:
             lambda device: opened_ids.append(device.identity.device),
             lambda device: None,
         )
-        missing = await opening.first(local_devices(installation), epoch.settings)
+        missing = await opening.open_all(local_devices(installation), epoch.settings)
         assert [device.id for device in missing] == [1]
         assert sorted(opened_ids) == [0, 2]
         (wrong / "log").rmdir()
-        assert await opening.first(missing, epoch.settings) == []
+        assert await opening.open_all(missing, epoch.settings) == []
         assert opened_ids[-1] == 1
         for device in opening.opened:
             device.index.close(clean=True)
@@ -203,11 +203,11 @@ def test_replaced_device_does_not_write_to_its_successors_directory(
         path.rename(path.with_name("away"))
         path.mkdir()
         epoch = build(rings.draft(rings.devices(1, 4, 1), part_power=2), None).epoch
-        for write in (lambda: device.follow(epoch), device.begin_doubt):
+        for write in (lambda: device.adopt_ring(epoch), device.begin_doubt):
             with pytest.raises(OSError, match="replaced"):
                 write()
         device.log.check_directory()
-        await upkeep(device)
+        await run_maintenance(device)
         assert list(path.iterdir()) == []
 
     asyncio.run(work())
@@ -235,7 +235,7 @@ def test_device_that_left_the_ring_is_released(tmp_path: Path) -> None:
         opening = DeviceOpener(
             RealEnv(),
             installation,
-            lambda device: device.follow(epoch),
+            lambda device: device.adopt_ring(epoch),
             lambda device: left.append(device.identity.device),
         )
         await opening.apply_ring(epoch, "objectd-0")
@@ -276,7 +276,7 @@ def test_ring_read_is_retried_after_a_transient_error(
 
     async def main(world: World) -> None:
         opening = DeviceOpener(world.env(), installation, lambda _: None, lambda _: None)
-        task = asyncio.create_task(opening.follow("another"))
+        task = asyncio.create_task(opening.watch_ring("another"))
         await asyncio.sleep(30)
         assert not task.done()
         assert looks > 3
@@ -295,7 +295,7 @@ def test_repeatedly_rejected_device_leaks_no_file_descriptors(
         device = await open_device(env, path, IDENTITY, usage_marker)
         for clock in range(5):
             device.write_ceiling(clock, lambda _: None)
-            await device.log.idle()
+            await device.log.wait_idle()
             device.log.roll()
         device.close(clean=True)
         newer = bytearray(records.encode_prefix(records.CEILING, b"", b"", 0, 0))
@@ -327,7 +327,7 @@ def test_event_loop_keeps_running_while_a_device_replays_its_log(tmp_path: Path)
         device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         for clock in range(5000):
             device.write_ceiling(clock, lambda _: None)
-        await device.log.idle()
+        await device.log.wait_idle()
         device.close(clean=True)
         shutil.rmtree(path / "index")
         serving = asyncio.create_task(serve())
@@ -390,7 +390,7 @@ def test_snapshot_of_a_running_device_is_detected_as_older_copy(tmp_path: Path) 
         done = asyncio.get_running_loop().create_future()
         device.write_ceiling(ceiling_us, done.set_result)
         assert await done is None
-        device.acceptor.ceiling_synced(ceiling_us)
+        device.acceptor.on_ceiling_synced(ceiling_us)
 
     async def work() -> None:
         device = await opened()
@@ -452,7 +452,7 @@ def test_killed_device_is_not_mistaken_for_an_older_copy(tmp_path: Path) -> None
                 await write(device)
             if number % 2:
                 device.log.close_group()
-                await device.log.idle()
+                await device.log.wait_idle()
             if number % 4 > 1:
                 device.log.roll()
                 await write(device)
@@ -522,10 +522,10 @@ def test_promise_lost_to_damage_is_honoured_with_a_lagging_clock(
         device = await open_device(RealEnv(), path, IDENTITY, usage_marker)
         far_us = device.env.wall_us() + 10**12
         device.write_ceiling(far_us, lambda _: None)
-        await device.log.idle()
-        device.acceptor.ceiling_synced(far_us)
+        await device.log.wait_idle()
+        device.acceptor.on_ceiling_synced(far_us)
         device.log.close_group()
-        await device.log.idle()
+        await device.log.wait_idle()
         device.close(clean=True)
         shutil.rmtree(path / "index")
         with (path / "log" / "00000001.seg").open("r+b") as file:

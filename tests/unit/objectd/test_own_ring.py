@@ -25,7 +25,7 @@ def test_device_is_admitted_once_its_ring_can_be_stored() -> None:
 
     async def main(world: World) -> None:
         node = await Node(world).start()
-        node.device.follow(JOINT)
+        node.device.adopt_ring(JOINT)
         node.kept = FIRST
         keep, node._keep = node._keep, full
         await node.restart()
@@ -47,7 +47,7 @@ def test_damaged_obsolete_ring_does_not_block_a_device() -> None:
 
     async def main(world: World) -> None:
         node = await Node(world).start()
-        node.device.follow(FIRST)
+        node.device.adopt_ring(FIRST)
         node.platter.files[RING][40] ^= 1
         node.kept = JOINT
         await node.restart()
@@ -64,7 +64,7 @@ def test_device_with_lost_newer_ring_waits_for_its_process() -> None:
 
     async def main(world: World) -> None:
         node = await Node(world).start()
-        node.device.follow(JOINT)
+        node.device.adopt_ring(JOINT)
         node.disk.remove(RING)
         node.kept = FIRST
         await node.restart()
@@ -99,11 +99,11 @@ def test_concurrent_doubt_and_ring_updates_are_both_saved() -> None:
         device = node.device
         device.disk = disk = BusyDisk(node.platter)
         disk.meanwhile = [device.begin_doubt]
-        device.follow(JOINT)
+        device.adopt_ring(JOINT)
         assert device.state.doubt
         assert device.state.epoch == JOINT.number
         assert read_state(disk) == device.state
-        disk.meanwhile = [lambda: device.follow(JOINT.settled())]
+        disk.meanwhile = [lambda: device.adopt_ring(JOINT.settled())]
         await device.end_doubt()
         assert (device.state.doubt, device.state.epoch) == (0, JOINT.number + 1)
         assert read_state(disk) == device.state

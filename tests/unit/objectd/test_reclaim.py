@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from core.ballot import had_by_all
+from core.ballot import mark_on_all_replicas
 from core.limits import MIB
 from objectd import maintenance_wire, wire
 from objectd.maintenance import compact
@@ -64,7 +64,7 @@ def test_replica_missing_a_floor_known_to_all_enters_doubt() -> None:
         now = node.world.env().wall_us()
         assert await raise_floor(node, ballot(now)) == wire.OK
         for clock, status in ((now - 9, wire.OK), (now, wire.OK), (now + 1, wire.FAILED)):
-            floor = had_by_all(ballot(clock))
+            floor = mark_on_all_replicas(ballot(clock))
             call = maintenance_wire.Floor(RANGE, wire.ANY_CONFIG, floor, floor)
             assert (await node.call(wire.FLOOR, call)).status == status
             assert bool(node.device.state.doubt) == (status != wire.OK)
@@ -110,7 +110,7 @@ def test_floor_applies_as_soon_as_its_write_is_queued() -> None:
         node.device.reclaim.write_floor(RANGE, ballot(9), answers.append)
         frame = await node.accept(b"n", ballot(8), body_parts(1))
         assert frame.status == wire.REFUSED
-        await node.device.log.idle()
+        await node.device.log.wait_idle()
         assert answers == [None]
 
     on_node(work)
@@ -218,7 +218,7 @@ def test_tombstone_listing_is_paged() -> None:
         for name in names:
             head, body = node.accept_call(name, ballot(5), GRAVE, flags=wire.TOMBSTONE)
             node.device.write_register(head, body, answers.append)
-        await node.device.log.idle()
+        await node.device.log.wait_idle()
         listed, after = [], b""
         pages = 0
         while pages == 0 or after:

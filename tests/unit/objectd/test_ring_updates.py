@@ -19,7 +19,7 @@ from objectd.device import Device
 from objectd.identity import DeviceIdentity
 from objectd.index.memory import MemoryIndex
 from objectd.placement import Placement
-from objectd.rpc.ring import WRITE_TIMEOUT_S, joined
+from objectd.rpc.ring import WRITE_TIMEOUT_S, joined_partitions
 from objectd.rpc.server import ObjectServer
 from ring.build import build
 from ring.epoch import Epoch
@@ -99,7 +99,7 @@ def test_device_opened_during_ring_install_follows_the_new_ring() -> None:
         server = machine.server
         server.serve(machine.open(STAYING, env=machine.env))
         device = machine.open(JOINING)
-        device.follow(OLD)
+        device.adopt_ring(OLD)
         await machine.accept(device, range_id)
         taking_up = asyncio.create_task(server.ring.install(JOINT))
         await asyncio.sleep(1)
@@ -173,7 +173,7 @@ def test_device_is_served_once_its_ring_can_be_stored() -> None:
     async def work(world: World) -> None:
         machine = Machine(world)
         device = machine.open(JOINING)
-        device.follow(JOINT)
+        device.adopt_ring(JOINT)
         machine.full = True
         machine.server.serve(device)
         await asyncio.sleep(1)
@@ -190,8 +190,12 @@ def test_readdressing_does_not_purge_partitions() -> None:
     """Only partitions joined while offline are purged, regardless of later no-op epochs."""
     assert JOINT is not None
     moved = JOINT.settled().readdressed({}).readdressed({})
-    assert joined(moved, JOINING, OLD.number) == joined(JOINT, JOINING, OLD.number) != []
+    assert (
+        joined_partitions(moved, JOINING, OLD.number)
+        == joined_partitions(JOINT, JOINING, OLD.number)
+        != []
+    )
     for followed_epoch in (JOINT.number, JOINT.number + 1):
-        assert joined(moved, JOINING, followed_epoch) == []
+        assert joined_partitions(moved, JOINING, followed_epoch) == []
     back = JOINT.reverted().readdressed({})
-    assert not any(joined(back, device.id, OLD.number) for device in back.devices)
+    assert not any(joined_partitions(back, device.id, OLD.number) for device in back.devices)

@@ -16,7 +16,7 @@ from objectd import maintenance_wire, wire
 from objectd.index import rows
 from objectd.log import record as records
 from objectd.maintenance import compact
-from objectd.maintenance.scrub import POSITION, Scrub
+from objectd.maintenance.scrub import POSITION_FILE, Scrub
 from tests.model.device_state import check_tallies
 from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
@@ -96,7 +96,7 @@ def test_healthy_device_is_scrubbed_without_findings() -> None:
     async def work(node: Node) -> None:
         await fill(node)
         scrub = Scrub(node.device)
-        assert await scrub.round() == 0
+        assert await scrub.run_round() == 0
         status = node.device.status()
         assert (status.scrub_rounds, status.damaged) == (1, 0)
         await node.restart()
@@ -127,10 +127,10 @@ def test_rot_is_handled_in_every_part_of_every_record_kind(where: str) -> None:
             if at >= offset + total:
                 continue
             platter[at] ^= 0x10
-            damage_count = await Scrub(node.device).round()
+            damage_count = await Scrub(node.device).run_round()
             blobs, names = await readable_items(node)
             check_tallies(node.device)
-            damages = node.device.damage.report(99)
+            damages = node.device.damage.unrepaired(99)
             lost = (len(BLOBS) - len(blobs), len(NAMES) - len(names))
             if kind == records.BLOB:
                 assert (damage_count, lost) == (1, (1, 0))
@@ -141,7 +141,7 @@ def test_rot_is_handled_in_every_part_of_every_record_kind(where: str) -> None:
                 assert (damage_count, lost) == (0, (0, 0))
                 assert 1 in node.device.damage.broken_segments or kind in {0, records.GROUP}
             assert (len(damages.pieces), len(damages.registers)) == lost
-            assert all(node.device.has_good(blob, 0) == (blob in blobs) for blob in BLOBS)
+            assert all(node.device.has_intact_piece(blob, 0) == (blob in blobs) for blob in BLOBS)
             platter[:] = sound
             await restore(node, damages)
             node.platter.files = {SEGMENT: platter}
@@ -158,14 +158,14 @@ def test_damaged_register_is_reported_again_after_a_restart() -> None:
         await fill(node)
         ends = [at + size for kind, at, _, size in places(node) if kind == records.REGISTER]
         node.platter.files[SEGMENT][ends[-1] - 1] ^= 0x10
-        await Scrub(node.device).round()
-        damages = node.device.damage.report(9)
+        await Scrub(node.device).run_round()
+        damages = node.device.damage.unrepaired(9)
         assert len(damages.registers) == 1
         # This stops the next process from reading that record again.
         node.device.commit_index()
         await node.restart(power_loss=False)
-        await Scrub(node.device).round()
-        assert node.device.damage.report(9) == damages
+        await Scrub(node.device).run_round()
+        assert node.device.damage.unrepaired(9) == damages
 
     on_node(work)
 
@@ -180,7 +180,7 @@ async def restore(node: Node, damages: maintenance_wire.Damages) -> None:
         number = NAMES.index(register.name)
         parts = body_parts(number, inline_bytes=300)
         assert (await node.accept(register.name, ballot(5), parts)).status == wire.OK
-    assert node.device.damage.report(9) == maintenance_wire.Damages([], [])
+    assert node.device.damage.unrepaired(9) == maintenance_wire.Damages([], [])
     assert node.device.status().damaged == 0
 
 
@@ -195,8 +195,8 @@ def test_broken_segment_is_salvaged_and_replaced() -> None:
         blob_at = [offset for kind, offset, _, _ in places(node) if kind == records.BLOB][4]
         node.platter.files[SEGMENT][broken[0]] ^= 1
         node.platter.files[SEGMENT][blob_at + 5000] ^= 1
-        assert await Scrub(node.device).round() == 1
-        damages = node.device.damage.report(9)
+        assert await Scrub(node.device).run_round() == 1
+        damages = node.device.damage.unrepaired(9)
         assert await compact.compact_once(node.device) == 1
         assert 1 in node.device.log.segments
         assert await compact.compact_once(node.device) is None
@@ -206,7 +206,7 @@ def test_broken_segment_is_salvaged_and_replaced() -> None:
         await node.restart(power_loss=True)
         assert await readable_items(node) == (set(BLOBS), set(NAMES))
         assert node.device.stats(b"f" * 16).stage == 3
-        assert await Scrub(node.device).round() == 0
+        assert await Scrub(node.device).run_round() == 0
 
     on_node(work)
 
@@ -232,7 +232,7 @@ def test_reclaimed_name_stays_deleted_when_its_forget_record_rots() -> None:
             if met.header.kind == records.FORGET
         ]
         node.platter.files["log/00000002.seg"][at + 20] ^= 1
-        await Scrub(device).round()
+        await Scrub(device).run_round()
         assert device.damage.broken_segments == {2}
         assert await compact.compact_once(device) == 2
         assert device.log.segments[0] > 2
@@ -268,7 +268,7 @@ def test_corrupt_index_is_rebuilt(met_by: str) -> None:
                 with pytest.raises(AssertionError):
                     await node.names()
             else:
-                assert await Scrub(node.device).round() == 1
+                assert await Scrub(node.device).run_round() == 1
             assert not node.device.status().writable
             assert (await node.read(NAMES[3])).status == wire.OK
             await node.restart()
@@ -293,7 +293,7 @@ def test_corruption_is_detected_in_every_index_table(table: bytes) -> None:
             elif table == b"B":
                 assert (await node.put_blob(key[5:21], data_of(key[5:21]))) == wire.FAILED
             else:
-                assert await Scrub(node.device).round() == 1
+                assert await Scrub(node.device).run_round() == 1
             assert not node.device.status().writable
             await node.restart()
             assert await readable_items(node) == (set(BLOBS), set(NAMES))
@@ -310,15 +310,15 @@ def test_scrub_respects_its_rate_and_resumes_its_position() -> None:
             await node.put_blob(b"%016d" % number, bytes(MIB))
         loop = node.world.loop
         began = loop.now
-        await Scrub(node.device, rate_bytes_s=2 * MIB).round()
+        await Scrub(node.device, rate_bytes_s=2 * MIB).run_round()
         assert 3.5 < loop.now - began < 5
         calls = iter(range(0, 10**9, 1000))
         began = loop.now
-        await Scrub(node.device, rate_bytes_s=2 * MIB, client_calls=lambda: next(calls)).round()
+        await Scrub(node.device, rate_bytes_s=2 * MIB, client_calls=lambda: next(calls)).run_round()
         assert loop.now - began > 12
-        node.disk.write_file(POSITION, b'{"segment":1,"offset":%d}' % (places(node)[-2][1]))
+        node.disk.write_file(POSITION_FILE, b'{"segment":1,"offset":%d}' % (places(node)[-2][1]))
         began = loop.now
-        await Scrub(node.device, rate_bytes_s=2 * MIB).round()
+        await Scrub(node.device, rate_bytes_s=2 * MIB).run_round()
         assert loop.now - began < 1.5
 
     on_node(work)

@@ -32,7 +32,7 @@ def test_lost_segment_puts_the_device_in_doubt(power_loss: bool) -> None:
     async def work(node: Node) -> None:
         assert (await node.accept(b"first", ballot(5), body_parts(1))).status == wire.OK
         await seal(node)
-        node.device.list_segments()
+        node.device.write_segment_list()
         node.device.commit_index()
         del node.platter.files["log/00000001.seg"]
         if not power_loss:
@@ -54,7 +54,7 @@ def test_compacted_segment_is_not_reported_as_lost() -> None:
     async def work(node: Node) -> None:
         await node.put_blob(b"d" * 16, BIG + BIG)
         await seal(node)
-        node.device.list_segments()
+        node.device.write_segment_list()
         await drop(node, b"d" * 16)
         assert await compact.compact_once(node.device) == 1
         await node.restart(power_loss=True)
@@ -84,7 +84,7 @@ async def sealed_three(node: Node) -> None:
     for number in range(3):
         assert (await node.accept(b"%d" % number, ballot(5), body_parts(1))).status == wire.OK
         if number == 1:
-            node.device.list_segments()
+            node.device.write_segment_list()
         await seal(node)
 
 
@@ -108,8 +108,8 @@ def test_missing_or_truncated_segment_is_detected(segment: int, left_bytes: int 
         await node.restart(power_loss=True)
         assert node.device.state.doubt
         await node.device.end_doubt()
-        await Scrub(node.device).round()
-        await compact.upkeep(node.device)
+        await Scrub(node.device).run_round()
+        await compact.run_maintenance(node.device)
         await node.restart(power_loss=True)
         assert not node.device.state.doubt
 
@@ -190,9 +190,9 @@ def test_full_disk_keeps_its_list_until_a_segment_is_removed() -> None:
     async def work(node: Node) -> None:
         await sealed_three(node)
         node.device.disk = Full(node.platter)
-        node.device.list_segments()
+        node.device.write_segment_list()
         assert [position.segment for position in missing_regions(node.disk, {2: 999})] == [1]
-        node.device.list_segments(without=1)
+        node.device.write_segment_list(without=1)
         assert missing_regions(node.disk, {2: 999}) == []
 
     on_node(work)
@@ -223,7 +223,7 @@ def test_segment_sealed_after_a_torn_group_is_intact() -> None:
         )
         await node.restart(power_loss=True)
         await seal(node)
-        await Scrub(node.device).round()
+        await Scrub(node.device).run_round()
         assert not node.device.damage.broken_segments
         await node.restart(power_loss=True)
         assert not node.device.state.doubt

@@ -95,6 +95,6 @@ def test_series_rejects_names_too_long_to_be_ordered() -> None:
     """The index truncates such names."""
 
     async def work(node: Node) -> None:
-        assert await series(node, b"log/" + b"x" * rows.NAME_CUT_BYTES, 10) == wire.BAD
+        assert await series(node, b"log/" + b"x" * rows.NAME_TRUNCATE_BYTES, 10) == wire.BAD
 
     on_node(work)

@@ -620,7 +620,7 @@ def test_malformed_calls_get_a_reply(calls) -> None:
     async def work(node: Node) -> None:
         for operation, device, head, body in calls:
             async with asyncio.timeout(30):
-                frame = await node.link.ask(operation, device, head, body)
+                frame = await node.link.request(operation, device, head, body)
             assert frame.status in range(wire.NEW_RING + 1)
         assert (await node.accept(b"sane", ballot(10**12), body_parts(1))).status in {
             wire.OK,

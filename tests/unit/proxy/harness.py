@@ -15,14 +15,14 @@ from urllib.parse import parse_qsl
 from core.http.server import Body, Request
 from core.real import RealEnv
 from proxy.archiving_store import ArchivingStore
-from proxy.caller import AccessKey, Holder
+from proxy.caller import AccessKey, IamAttributes
 from proxy.s3.app import S3Api
 from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
-from tests.support.static_authenticator import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 from tests.unit.proxy.test_authorisation import HOST, OWN, PEOPLE, person
 from tests.unit.proxy_s3.signer import Signer
 
@@ -55,7 +55,9 @@ class Harness:
         self.elapsed_us = 0  # Only the store's clock advances, because signatures use real time.
         policies = (Policy(0, "default", "replicated", replicas=3),)
         self.memory = MemoryStore(lambda: self.env.wall_us() + self.elapsed_us, policies)
-        self.gate = StaticGate(self.env, RootCredentials("A", "S", "r", "k", "AUTH_r", b"k" * 32))
+        self.gate = StaticAuthenticator(
+            self.env, RootCredentials("A", "S", "r", "k", "AUTH_r", b"k" * 32)
+        )
         people = {"owner": PEOPLE["owner"], "other": PEOPLE["other"], "third": person("t", "third")}
         for name, identity in people.items():
             self.gate.callers[name] = identity
@@ -67,14 +69,14 @@ class Harness:
     def rebuild_fronts(self) -> None:
         """Recreate the API handlers, to drop caches and pick up patched store methods."""
         archiving = ArchivingStore(self.memory, self.env)
-        self.store = archiving.copies_by = encrypted(archiving, self.env)
+        self.store = archiving.copy_store = encrypted(archiving, self.env)
         self._s3 = S3Api(self.store, self.env, self.gate)
         self._swift = SwiftApi(self.store, self.env, self.gate)
 
     def add_iam_user(self, name: str, *statements: dict) -> None:
         """Add an IAM user of the bucket's account whose policy has these statements."""
-        holder = Holder(policies=((document(*statements),),))
-        identity = PEOPLE["owner"]._replace(operator=False, reader=False, holder=holder)
+        holder = IamAttributes(policies=((document(*statements),),))
+        identity = PEOPLE["owner"]._replace(operator=False, reader=False, iam=holder)
         self.gate.keys[f"KEY{name}"] = AccessKey("secret", identity)
 
     def s3(self, method, target, headers=None, body=b"", who="owner") -> Reply:

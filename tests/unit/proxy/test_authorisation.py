@@ -17,7 +17,7 @@ from core.http.server import Request
 from core.real import RealEnv
 from proxy.access.principal import canonical_id
 from proxy.archiving_store import ArchivingStore
-from proxy.bucket_directory import Directory
+from proxy.bucket_directory import BucketDirectory
 from proxy.caller import AccessKey, Identity
 from proxy.large_objects import Segment, encode_manifest
 from proxy.s3.app import S3Api
@@ -25,7 +25,7 @@ from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from store.record import Draft, ObjectName
 from tests.model.memory_store import MemoryStore
-from tests.support.static_authenticator import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 from tests.unit.proxy_s3.signer import Signer
 
 OWN = "AUTH_own"
@@ -148,13 +148,15 @@ def opened(attributes: dict[str, str], of_object: dict[str, str] | None = None) 
 
     async def fill() -> None:
         await store.create_container(OWN, "b", policy=None, change=attributes)
-        await Directory(env, store).claim("b", OWN)
+        await BucketDirectory(env, store).claim("b", OWN)
         await store.put_bytes(
             ObjectName(OWN, "b", "k"), b"x", Draft("a/b", of_object or {}, etag="e" * 32)
         )
 
     asyncio.run(fill())
-    gate = StaticGate(env, RootCredentials("A", "S", "root", "key", "AUTH_root", b"k" * 32))
+    gate = StaticAuthenticator(
+        env, RootCredentials("A", "S", "root", "key", "AUTH_root", b"k" * 32)
+    )
     for name, identity in PEOPLE.items():
         if identity is not None:
             gate.callers[name] = identity

@@ -20,7 +20,7 @@ from proxy.router import Router, is_swift
 from proxy.s3.app import S3Api
 from proxy.swift.app import SwiftApi
 from tests.model.memory_store import MemoryStore
-from tests.support.static_authenticator import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 
 CANARY = "canary-7f3a"
 
@@ -127,7 +127,7 @@ def test_no_secret_reaches_the_log(capfdbinary) -> None:
     assert CANARY not in written
 
 
-class Failing(StaticGate):
+class Failing(StaticAuthenticator):
     """An authenticator that raises an unexpected exception."""
 
     fault: Exception

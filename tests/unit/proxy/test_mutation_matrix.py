@@ -13,7 +13,7 @@ import pytest
 
 import proxy
 from proxy.s3 import control
-from proxy.s3.expiration import Expiration
+from proxy.s3.expiration import LifecycleWorker
 from proxy.s3.route import OPERATIONS
 from proxy.swift import app as swift_app
 from store import object_lock
@@ -53,7 +53,9 @@ def prepare(cloud: Harness, before=None, after=None, headers=None) -> Fixture:
 def advance_past_expiry(cloud: Harness) -> None:
     """Let every expiry pass, apply the lifecycle rules, and drop the caches."""
     cloud.elapsed_us += 3 * object_lock.DAY_US
-    cloud.run(Expiration(cloud.env, cloud.store).one_pass(cloud.env.wall_us() + cloud.elapsed_us))
+    cloud.run(
+        LifecycleWorker(cloud.env, cloud.store).run_pass(cloud.env.wall_us() + cloud.elapsed_us)
+    )
     cloud.rebuild_fronts()
 
 
@@ -192,9 +194,9 @@ def test_the_matrix_has_every_mutating_route():
     routes = {name for name, row in OPERATIONS.items() if row.built and row.method not in reads}
     tables = {
         "control": control.OPERATIONS,
-        "account": swift_app.ACCOUNT,
-        "container": swift_app.CONTAINER,
-        "object": swift_app.OBJECT,
+        "account": swift_app.ACCOUNT_HANDLERS,
+        "container": swift_app.CONTAINER_HANDLERS,
+        "object": swift_app.OBJECT_HANDLERS,
     }
     for level, table in tables.items():
         routes |= {f"{method} {level}" for method in table.keys() - reads}

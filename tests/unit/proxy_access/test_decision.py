@@ -55,7 +55,7 @@ def test_policy_binds_to_user_ids_not_names():
 
 
 def canned(name):
-    return acl.encoded(acl.canned(name, "AUTH_own", "AUTH_own"))
+    return acl.encode(acl.canned(name, "AUTH_own", "AUTH_own"))
 
 
 def on_both(name):
@@ -140,7 +140,7 @@ def test_object_belongs_to_the_account_that_wrote_it():
     assert may(OWNER, "DeleteObject", {}, foreign_object)
     assert not may(OWNER, "GetObject", {}, foreign_object)
     assert not may(NOBODY, "GetObject", policy(ALLOW), foreign_object)
-    granted = acl.encoded(acl.canned("bucket-owner-read", "AUTH_other", "AUTH_own"))
+    granted = acl.encode(acl.canned("bucket-owner-read", "AUTH_other", "AUTH_own"))
     assert may(OWNER, "GetObject", {}, foreign_object | {"s3:acl": granted})
     assert not may(OWNER, "GetObjectAcl", {}, foreign_object | {"s3:acl": granted})
     assert may(OWNER, "GetObject", {"s3:ownership": "BucketOwnerEnforced"}, foreign_object)

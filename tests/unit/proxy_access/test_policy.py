@@ -8,7 +8,7 @@ import pytest
 
 from core.errors import Refused
 from proxy.access import policy
-from proxy.access.pattern import continues, matches, wildcards
+from proxy.access.pattern import can_extend_to_match, matches, wildcards
 from proxy.access.principal import Principal, canonical_id
 from tests.unit.proxy_access.people import (
     GUEST,
@@ -316,7 +316,7 @@ def test_matching_is_fast_for_pathological_patterns():
 def test_resource_pattern_matches_bucket_objects_or_both(pattern, bucket, objects):
     """The result determines which actions a statement may name."""
     read = wildcards(pattern)
-    assert (matches(read, "b"), continues(read, "b/")) == (bucket, objects)
+    assert (matches(read, "b"), can_extend_to_match(read, "b/")) == (bucket, objects)
 
 
 def test_parsed_policy_is_cached():

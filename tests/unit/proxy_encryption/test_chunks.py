@@ -11,12 +11,12 @@ from proxy.encryption.chunks import (
     CHUNK_BYTES,
     SALT_BYTES,
     TAG_BYTES,
-    Body,
     ChunkEncryptor,
+    ChunkSequence,
     Layout,
     ciphertext_size,
     layout_of,
-    plan,
+    plan_read,
 )
 
 KEY = b"k" * 32
@@ -45,13 +45,13 @@ def written(sizes: list[int]) -> tuple[bytes, bytes, Layout]:
     """Return the plaintext, ciphertext and layout of an object with these body sizes."""
     texts = [text_of(size, number) for number, size in enumerate(sizes)]
     stored = b"".join(sealed(text, salt_of(number)) for number, text in enumerate(texts))
-    layout = layout_of([Body(salt_of(number), size) for number, size in enumerate(sizes)])
+    layout = layout_of([ChunkSequence(salt_of(number), size) for number, size in enumerate(sizes)])
     return b"".join(texts), stored, layout
 
 
 def read(stored: bytes, layout: Layout, start: int, length: int) -> bytes:
     """Decrypt a range, fetching only the bytes that the plan specifies."""
-    read_plan = plan(layout, KEY, start, length)
+    read_plan = plan_read(layout, KEY, start, length)
     fetched, at, result = stored[read_plan.start : read_plan.start + read_plan.length], 0, []
     for piece in read_plan.pieces:
         result.append(piece.decrypt(fetched[at : at + piece.length]))
@@ -63,7 +63,7 @@ def read(stored: bytes, layout: Layout, start: int, length: int) -> bytes:
 @given(st.lists(SIZES, min_size=1, max_size=4), st.data())
 def test_any_range_of_any_parts_can_be_read(sizes: list[int], data: st.DataObject) -> None:
     text, stored, layout = written(sizes)
-    assert (layout.size, layout.sealed_size) == (len(text), len(stored))
+    assert (layout.size, layout.stored_size) == (len(text), len(stored))
     start = data.draw(st.integers(0, len(text)))
     length = data.draw(st.integers(0, len(text) - start))
     assert read(stored, layout, start, length) == text[start : start + length]
@@ -73,12 +73,12 @@ def test_any_range_of_any_parts_can_be_read(sizes: list[int], data: st.DataObjec
 def test_small_range_reads_at_most_two_chunks(start: int) -> None:
     """This holds even deep inside an object of many terabytes."""
     layout = Layout(b"s" * SALT_BYTES, ((2 * 10**13, 1),))
-    assert plan(layout, KEY, start, 100).length <= 2 * (CHUNK_BYTES + TAG_BYTES)
+    assert plan_read(layout, KEY, start, 100).length <= 2 * (CHUNK_BYTES + TAG_BYTES)
 
 
 def test_layout_of_many_equal_parts_is_compact() -> None:
     """Sizes are run-length encoded."""
-    layout = layout_of([Body(salt_of(number), 8 << 20) for number in range(10_000)])
+    layout = layout_of([ChunkSequence(salt_of(number), 8 << 20) for number in range(10_000)])
     assert layout.runs == ((8 << 20, 10_000),)
     assert layout.size == 10_000 * (8 << 20)
 

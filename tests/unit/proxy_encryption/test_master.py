@@ -10,12 +10,12 @@ import pytest
 from core.auth import keyring
 from core.errors import Corrupt, PreconditionFailed, Refused, Unavailable
 from core.real import RealEnv
-from proxy.encryption.envelope import name_of
+from proxy.encryption.envelope import kms_key_name
 from proxy.encryption.master_keys import (
     CACHE_TTL_US,
     CLUSTER_KEY_VERSIONS_MAX,
-    FileMasters,
-    FixedMasters,
+    FileMasterKeys,
+    FixedMasterKeys,
     StoredKeys,
     keys_of,
 )
@@ -42,28 +42,28 @@ def env() -> Clock:
 
 @pytest.fixture
 def keys(env: Clock) -> StoredKeys:
-    return StoredKeys(MemoryStore(env.wall_us, POLICIES), env, FixedMasters(b"m" * 32))
+    return StoredKeys(MemoryStore(env.wall_us, POLICIES), env, FixedMasterKeys(b"m" * 32))
 
 
 def test_secrets_wrapped_by_old_versions_still_unwrap(tmp_path: Path) -> None:
     """Other machines can also read new data immediately, as they hold the next version."""
     keyring.create(tmp_path / "keys", ENV)
-    masters = FileMasters(tmp_path / "keys")
+    masters = FileMasterKeys(tmp_path / "keys")
     before_rotation = masters.current()
     sealed = []
     for _ in range(6):
-        sealed.append(masters.current().seal(b"secret", b"bound", SALT))
+        sealed.append(masters.current().wrap(b"secret", b"bound", SALT))
         keyring.rotate(tmp_path / "keys", ENV, CLUSTER_KEY_VERSIONS_MAX)
-    now = FileMasters(tmp_path / "keys").current()
-    assert [now.open(mark, wrapped, b"bound") for mark, wrapped in sealed] == [b"secret"] * 6
+    now = FileMasterKeys(tmp_path / "keys").current()
+    assert [now.unwrap(mark, wrapped, b"bound") for mark, wrapped in sealed] == [b"secret"] * 6
     assert len({mark for mark, _ in sealed}) == 6
     # That version was already staged before the rotation.
-    assert before_rotation.open(*sealed[1], b"bound") == b"secret"
+    assert before_rotation.unwrap(*sealed[1], b"bound") == b"secret"
 
 
 def test_missing_key_files_raise_unavailable(tmp_path: Path) -> None:
     """The node picks up the keys once they arrive."""
-    masters = FileMasters(tmp_path / "keys")
+    masters = FileMasterKeys(tmp_path / "keys")
     with pytest.raises(Unavailable):
         masters.current()
     keyring.create(tmp_path / "keys", ENV)
@@ -74,21 +74,21 @@ def test_damaged_or_world_readable_key_files_are_rejected(tmp_path: Path) -> Non
     keyring.create(tmp_path / "keys", ENV)
     (tmp_path / "keys" / "1").chmod(0o644)
     with pytest.raises(Corrupt):
-        FileMasters(tmp_path / "keys").current()
+        FileMasterKeys(tmp_path / "keys").current()
     (tmp_path / "keys" / "1").chmod(0o600)
     (tmp_path / "keys" / "1").write_text("ab")
     with pytest.raises(Corrupt):
-        FileMasters(tmp_path / "keys").current()
+        FileMasterKeys(tmp_path / "keys").current()
 
 
 def test_unwrapping_requires_the_same_bound_data() -> None:
     """A missing key raises Unavailable, and a mismatch raises Corrupt."""
     keys = keys_of([b"a" * 32])
-    mark, sealed = keys.seal(b"secret", b"here", SALT)
+    mark, sealed = keys.wrap(b"secret", b"here", SALT)
     with pytest.raises(Corrupt):
-        keys.open(mark, sealed, b"there")
+        keys.unwrap(mark, sealed, b"there")
     with pytest.raises(Unavailable):
-        keys_of([b"b" * 32]).open(mark, sealed, b"here")
+        keys_of([b"b" * 32]).unwrap(mark, sealed, b"here")
 
 
 def test_named_keys_can_be_created_rotated_and_listed(keys: StoredKeys) -> None:
@@ -150,4 +150,4 @@ def test_invalid_key_names_are_rejected(keys: StoredKeys, name: str) -> None:
     ],
 )
 def test_key_name_is_extracted_from_aliases_and_arns(key_id: str, name: str) -> None:
-    assert name_of(key_id) == name
+    assert kms_key_name(key_id) == name

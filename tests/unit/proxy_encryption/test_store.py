@@ -16,7 +16,7 @@ from proxy.encryption import envelope
 from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, encode_default
 from proxy.encryption.chunks import CHUNK_BYTES
 from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method
-from proxy.encryption.master_keys import FixedMasters, StoredKeys
+from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
 from store.cluster_store import ClusterStore
@@ -65,7 +65,7 @@ def on_cluster(tmp_path: Path) -> Callable[[Work], Any]:
 
     async def run(work: Work) -> Any:
         async with LocalCluster(tmp_path) as local:
-            masters = FixedMasters(b"m" * 32)
+            masters = FixedMasterKeys(b"m" * 32)
             named_keys = StoredKeys(local.store, local.env, masters)
             store = EncryptedStore(local.store, local.env, masters, named_keys)
             change = {ATTRIBUTE: encode_default(BucketEncryption(AES256))}
@@ -299,7 +299,7 @@ def test_truncated_or_reordered_layout_is_rejected(on_cluster) -> None:
             ((first,), sealed.layout.salts[:16], ((MIDDLE, 1),)),
         ):
             layout = msgspec.structs.replace(sealed.layout, salts=salts, runs=runs)
-            attribute = envelope.attribute_of(msgspec.structs.replace(sealed, layout=layout))
+            attribute = envelope.encode_envelope(msgspec.structs.replace(sealed, layout=layout))
             record = msgspec.structs.replace(
                 raw_object.record,
                 manifest=extents,

@@ -9,7 +9,7 @@ from ring.build import build
 from ring.epoch import Epoch
 from sim.cluster import build_draft
 from store.rebalance.measure import measure, movement
-from store.repair.plan import Table
+from store.repair.plan import DeviceSummary
 from tests.model import rings
 
 DRAFT = rings.draft(rings.devices(1, 4, 1), part_power=3)
@@ -19,9 +19,9 @@ PIECE_BYTES = 1000
 FULL, OTHER = b"f" * 16, b"o" * 16
 
 
-def full(epoch: Epoch) -> dict[int, Table]:
+def full(epoch: Epoch) -> dict[int, DeviceSummary]:
     """Return tables in which each primary has ten pieces and two registers per partition."""
-    tables = {device.id: Table({}, {}) for device in epoch.devices}
+    tables = {device.id: DeviceSummary({}, {}) for device in epoch.devices}
     for partition in range(epoch.part_count):
         for device in epoch.primaries(partition, 3):
             hold(tables, device.id, partition)
@@ -29,7 +29,11 @@ def full(epoch: Epoch) -> dict[int, Table]:
 
 
 def hold(
-    tables: dict[int, Table], device: int, partition: int, pieces: int = 10, digest: bytes = FULL
+    tables: dict[int, DeviceSummary],
+    device: int,
+    partition: int,
+    pieces: int = 10,
+    digest: bytes = FULL,
 ) -> None:
     row = maintenance_wire.PiecesRow(0, partition, 0, pieces, pieces * PIECE_BYTES, digest)
     tables[device].pieces[0, partition, 0] = row
@@ -47,7 +51,7 @@ def test_cluster_that_matches_the_ring_is_settled() -> None:
 def test_all_moves_are_pending_before_any_data_has_moved() -> None:
     """Partitions, pieces and bytes are counted. Registers count after the joint epoch."""
     tables = full(FIRST)
-    tables[4] = Table({}, {})
+    tables[4] = DeviceSummary({}, {})
     moved = len(CHANGE.moves)
     left = movement(CHANGE.epoch, tables)
     assert (left.parts, left.pieces) == (moved, 10 * moved)
@@ -72,7 +76,7 @@ def test_target_must_be_full_if_the_source_is_unresponsive() -> None:
     """A small difference is tolerated, because crashed writers leave orphans."""
     source = CHANGE.moves.__iter__().__next__().source
     tables = full(FIRST)
-    tables[4] = Table({}, {})
+    tables[4] = DeviceSummary({}, {})
     del tables[source]
     source_moves = [move for move in CHANGE.moves if move.source == source]
     left = movement(CHANGE.epoch, tables)
@@ -88,7 +92,7 @@ def test_unresponsive_node_with_third_replicas_does_not_block_change() -> None:
     grown = build(build_draft(3), build(build_draft(2, 2), None).epoch).epoch
     tables = full(grown)
     assert movement(grown, tables).done
-    tables[2] = Table({}, {})
+    tables[2] = DeviceSummary({}, {})
     assert not movement(grown, tables).done
     del tables[2]
     assert movement(grown, tables).done

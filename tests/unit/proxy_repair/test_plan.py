@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from objectd import maintenance_wire
-from store.repair.plan import Release, Table, piece_work, range_work
+from store.repair.plan import DeviceSummary, Release, plan_piece_repair, plan_range_repair
 from tests.support.local_cluster import ring_of
 
 EPOCH = ring_of([f"unix:/s{number}" for number in range(6)])
@@ -24,7 +24,7 @@ class DeviceTables:
     """Builder for the piece and range tables of six devices."""
 
     def __init__(self) -> None:
-        self.tables = {device: Table({}, {}) for device in range(6)}
+        self.tables = {device: DeviceSummary({}, {}) for device in range(6)}
 
     def piece(self, device: int, key: tuple[int, int, int], count: int = 10) -> DeviceTables:
         row = maintenance_wire.PiecesRow(*key, count, 100 * count, bytes([count]) * 16)
@@ -44,7 +44,7 @@ class DeviceTables:
 def test_partitions_in_sync_need_no_repair() -> None:
     """Replicas and fragments of the same blobs produce equal table rows."""
     state = DeviceTables().full(REPLICATED, 3).full(CODED, 4)
-    assert piece_work(EPOCH, state.tables, range(6)) == ([], [])
+    assert plan_piece_repair(EPOCH, state.tables, range(6)) == ([], [])
 
 
 def test_partitions_with_least_redundancy_come_first() -> None:
@@ -54,7 +54,7 @@ def test_partitions_with_least_redundancy_come_first() -> None:
     state.lose(homes(REPLICATED, 1)[0], (REPLICATED, 1, 0))
     state.lose(first, (REPLICATED, 2, 0)).lose(second, (REPLICATED, 2, 0))
     state.lose(homes(CODED, 3)[2], (CODED, 3, 2))
-    fills, gives = piece_work(EPOCH, state.tables, range(6))
+    fills, gives = plan_piece_repair(EPOCH, state.tables, range(6))
     assert gives == []
     behind = [(fill.policy, fill.partition, fill.device) for fill in fills if fill.spare < 1]
     assert (REPLICATED, 1) not in {row[:2] for row in behind}
@@ -67,10 +67,10 @@ def test_agent_repairs_only_its_local_devices() -> None:
     state = DeviceTables().full(REPLICATED, 1)
     lost = homes(REPLICATED, 1)[0]
     state.lose(lost, (REPLICATED, 1, 0))
-    [fill], _ = piece_work(EPOCH, state.tables, [lost])
+    [fill], _ = plan_piece_repair(EPOCH, state.tables, [lost])
     assert fill.device == lost
     assert set(fill.sources) == set(homes(REPLICATED, 1)[1:])
-    assert piece_work(EPOCH, state.tables, [stray_of(REPLICATED, 1)]) == ([], [])
+    assert plan_piece_repair(EPOCH, state.tables, [stray_of(REPLICATED, 1)]) == ([], [])
 
 
 def test_handoffs_are_scanned_and_drained() -> None:
@@ -80,7 +80,7 @@ def test_handoffs_are_scanned_and_drained() -> None:
     """
     stray = stray_of(REPLICATED, 1)
     state = DeviceTables().full(REPLICATED, 1).piece(stray, (REPLICATED, 1, 0), 2)
-    fills, gives = piece_work(EPOCH, state.tables, range(6))
+    fills, gives = plan_piece_repair(EPOCH, state.tables, range(6))
     assert {fill.device for fill in fills} == set(homes(REPLICATED, 1))
     assert all(fill.sources == (stray,) for fill in fills)
     assert gives == [Release(REPLICATED, 1, stray, 0)]
@@ -90,7 +90,7 @@ def test_fragment_on_wrong_primary_is_misplaced() -> None:
     """Each fragment number has its own row, so equal digests do not hide the error."""
     wrong = homes(CODED, 2)[0]
     state = DeviceTables().full(CODED, 2).piece(wrong, (CODED, 2, 1))
-    _, gives = piece_work(EPOCH, state.tables, range(6))
+    _, gives = plan_piece_repair(EPOCH, state.tables, range(6))
     assert gives == [Release(CODED, 2, wrong, 1)]
 
 
@@ -99,7 +99,7 @@ def test_plan_lists_fragments_that_peers_also_lack() -> None:
     state = DeviceTables().full(CODED, 2)
     a, b, c = homes(CODED, 2)
     state.lose(a, (CODED, 2, 0)).lose(b, (CODED, 2, 1))
-    [fill], _ = piece_work(EPOCH, state.tables, [a])
+    [fill], _ = plan_piece_repair(EPOCH, state.tables, [a])
     assert fill.lacking == (0, 1)
     assert fill.sources == (c,)
 
@@ -109,9 +109,9 @@ def test_unreachable_device_is_no_source_and_triggers_no_repair() -> None:
     state = DeviceTables().full(REPLICATED, 1)
     away, lost, _ = homes(REPLICATED, 1)
     del state.tables[away]
-    assert piece_work(EPOCH, state.tables, range(6)) == ([], [])
+    assert plan_piece_repair(EPOCH, state.tables, range(6)) == ([], [])
     state.lose(lost, (REPLICATED, 1, 0))
-    [fill], _ = piece_work(EPOCH, state.tables, [lost])
+    [fill], _ = plan_piece_repair(EPOCH, state.tables, [lost])
     assert away not in fill.sources
     assert fill.spare == 0
 
@@ -125,8 +125,8 @@ def test_ranges_are_compared_by_partition() -> None:
     state.tables[stray_of(REPLICATED, 5)].ranges[5] = maintenance_wire.RangeTallyRow(
         5, 1, 1, b"3" * 16
     )
-    assert range_work(EPOCH, state.tables, a) == {5: [c]}
-    assert range_work(EPOCH, state.tables, c) == {5: sorted([a, b])}
-    assert range_work(EPOCH, state.tables, stray_of(REPLICATED, 5)) == {}
+    assert plan_range_repair(EPOCH, state.tables, a) == {5: [c]}
+    assert plan_range_repair(EPOCH, state.tables, c) == {5: sorted([a, b])}
+    assert plan_range_repair(EPOCH, state.tables, stray_of(REPLICATED, 5)) == {}
     del state.tables[a].ranges[5]
-    assert range_work(EPOCH, state.tables, a) == {5: sorted([b, c])}
+    assert plan_range_repair(EPOCH, state.tables, a) == {5: sorted([b, c])}

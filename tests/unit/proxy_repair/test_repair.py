@@ -179,7 +179,7 @@ def test_sweep_begun_on_one_device_does_not_block_its_repair(
             candidate for candidate in cluster.cluster.targets if candidate.device == away
         )
         begin = wire.encode(maintenance_wire.SweepCall(1))
-        assert (await target.link.ask(wire.BEGIN_SWEEP, away, begin)).status == wire.OK
+        assert (await target.link.request(wire.BEGIN_SWEEP, away, begin)).status == wire.OK
         assert (await repair(cluster)).registers
         assert (await repair(cluster)).registers
         assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
@@ -259,7 +259,7 @@ def reads(cluster: LocalCluster) -> int:
 
 async def drop(target: Target, blob: bytes, fragment: int) -> None:
     head = wire.encode(maintenance_wire.DropPieces([(blob, fragment)]))
-    assert (await target.bulk.ask(wire.DROP_PIECES, target.device, head)).status == wire.OK
+    assert (await target.bulk.request(wire.DROP_PIECES, target.device, head)).status == wire.OK
 
 
 @pytest.mark.parametrize("container", CONTAINERS)
@@ -355,7 +355,7 @@ def test_damage_is_cleared_when_no_other_replica_has_the_register(tmp_path: Path
                 range_id, [(name, rows.peek_ballot(value))], gone.set_result
             )
             assert await gone is None
-        first.damage.register(range_id, name, rows.unpack_register(value))
+        first.damage.report_register(range_id, name, rows.unpack_register(value))
         assert first.status().damaged == 1
         assert await heal(cluster.cluster, cluster.store, Throttle(PACE)) == (1, 0)
         assert first.status().damaged == 0

@@ -12,7 +12,7 @@ from itertools import permutations
 
 from objectd import wire
 from sim.cluster import SimCluster
-from sim.faults import quiet
+from sim.faults import no_faults
 from store.record import Draft, ObjectName
 from tests.support.virtual_time import World, run
 
@@ -25,7 +25,7 @@ class Story:
     """Scenario with three devices, a container that they all hold, and a writer."""
 
     def __init__(self, world: World) -> None:
-        self.cluster = SimCluster(world.loop, 3, quiet(), nodes=3, proxies=1, repairing=False)
+        self.cluster = SimCluster(world.loop, 3, no_faults(), nodes=3, proxies=1, repairing=False)
         self.proxy = self.cluster.proxies[0]
         self._number = 0
 

@@ -18,7 +18,7 @@ from proxy.s3.xml import Node
 from proxy.s3.xml import parse as parse_xml
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
-from tests.support.static_authenticator import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, SHA256, Signer, Wire
 
 POLICIES = (Policy(0, "default", "replicated", replicas=3, is_default=True),)
@@ -57,7 +57,7 @@ class Site:
     def __init__(self, store=None, **options) -> None:
         self.env = RealEnv()
         self.store = store or MemoryStore(self.env.wall_us, POLICIES)
-        self.gate = StaticGate(self.env, CREDENTIALS)
+        self.gate = StaticAuthenticator(self.env, CREDENTIALS)
         self.front = S3Api(self.store, self.env, self.gate, **options)
         self.loop = asyncio.new_event_loop()
         self.server = HttpServer(self.front.handle)

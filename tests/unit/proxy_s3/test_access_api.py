@@ -8,7 +8,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from proxy.access.principal import canonical_id
-from proxy.bucket_directory import Directory
+from proxy.bucket_directory import BucketDirectory
 from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3 import access
@@ -16,7 +16,7 @@ from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
 from proxy.s3.route import Target
 from proxy.s3.sigv4 import unsigned
-from tests.support.static_authenticator import StaticGate
+from tests.support.static_authenticator import StaticAuthenticator
 from tests.unit.proxy_s3.signer import Wire
 from tests.unit.proxy_s3.site import CREDENTIALS
 from tests.unit.proxy_s3.test_object_api import refusal
@@ -268,8 +268,8 @@ def test_owner_of_cross_account_upload_follows_bucket_setting(
         verified=unsigned({}),
         quotas=Quotas(site.store),
     )
-    call.location = site.run(Directory(site.env, site.store).find(bucket))
-    assert access.of_new_object(call, headers) == expected
+    call.location = site.run(BucketDirectory(site.env, site.store).find(bucket))
+    assert access.new_object_attributes(call, headers) == expected
 
 
 def test_expected_owner_accepts_twelve_digit_account_id(site):
@@ -282,7 +282,7 @@ def test_expected_owner_accepts_twelve_digit_account_id(site):
         verified=unsigned({}),
         quotas=Quotas(site.store),
     )
-    call.accounts = gate = StaticGate(site.env, CREDENTIALS)
+    call.accounts = gate = StaticAuthenticator(site.env, CREDENTIALS)
     gate.numbers["AUTH_other"] = "123456789012"
     site.run(call.check_owner(b"123456789012"))
     for account, name in (("AUTH_other", b"123456789013"), ("AUTH_admin", b"123456789012")):

@@ -206,7 +206,7 @@ def test_virtual_host_style_reaches_the_same_bucket(site, bucket):
 def test_store_errors_map_to_server_error_statuses(site):
     """The endpoint maps Unavailable to 503, Full to 507 and Corrupt to 500."""
     from core.errors import Corrupt, Full, Unavailable, UnknownOutcome
-    from proxy.s3.errors import of_failure
+    from proxy.s3.errors import to_s3_error
 
     for error, status in (
         (Unavailable("x"), 503),
@@ -214,7 +214,7 @@ def test_store_errors_map_to_server_error_statuses(site):
         (Full("x"), 507),
         (Corrupt("x"), 500),
     ):
-        assert of_failure(error).status == status
+        assert to_s3_error(error).status == status
 
 
 def test_client_errors_are_typed_by_boto(s3):

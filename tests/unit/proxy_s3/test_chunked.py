@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from proxy.s3 import chunked, sigv4
-from proxy.s3.chunked import Chain, Decoder
+from proxy.s3.chunked import Decoder, SignatureChain
 from proxy.s3.errors import S3Error
 
 KEY = sigv4.signing_key("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "20130524", "us-east-1", "s3")
@@ -36,12 +36,12 @@ CRC32 = frozenset({"x-amz-checksum-crc32"})
 
 
 def signed(length=66_560) -> Decoder:
-    chain = Chain(KEY, STAMP, SCOPE, SEED)
+    chain = SignatureChain(KEY, STAMP, SCOPE, SEED)
     return Decoder(chunked.SIGNED, length, chain=chain, announced=frozenset())
 
 
 def with_trailer(announced=frozenset({"x-amz-checksum-crc32c"})) -> Decoder:
-    chain = Chain(KEY, STAMP, SCOPE, TRAILER_SEED)
+    chain = SignatureChain(KEY, STAMP, SCOPE, TRAILER_SEED)
     return Decoder(chunked.SIGNED_TRAILER, 66_560, chain=chain, announced=announced)
 
 

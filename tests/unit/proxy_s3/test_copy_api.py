@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from core.errors import PreconditionFailed
-from proxy.s3.copy import copy_source
+from proxy.s3.copy import parse_copy_source
 from proxy.s3.errors import S3Error
 from tests.unit.proxy_s3.site import Site
 from tests.unit.proxy_s3.test_object_api import refusal
@@ -144,7 +144,7 @@ def test_missing_source_gives_no_such_key_or_no_such_bucket(s3, bucket, source):
 )
 def test_copy_sources_are_parsed_as_documented(header, want):
     """The leading slash and percent-encoding are optional, and keys are opaque."""
-    assert copy_source(header) == want
+    assert parse_copy_source(header) == want
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_copy_sources_are_parsed_as_documented(header, want):
 def test_malformed_copy_sources_are_400(header):
     """CVE-2022-3854: an empty source must be an error, not a crash."""
     with pytest.raises(S3Error) as caught:
-        copy_source(header)
+        parse_copy_source(header)
     assert caught.value.status == 400
 
 

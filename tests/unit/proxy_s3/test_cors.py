@@ -50,7 +50,7 @@ def preflight(site, target, method="GET", origin=PAGE, names=""):
 
 def of_xml(rules: str) -> tuple[Rule, ...]:
     body = f"<CORSConfiguration>{rules}</CORSConfiguration>".encode()
-    return cors.of_document(parse(body, "CORSConfiguration"))
+    return cors.parse_document(parse(body, "CORSConfiguration"))
 
 
 def rule_xml(more: str = "", origin: str = "*", method: str = "GET") -> str:

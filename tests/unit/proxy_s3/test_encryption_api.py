@@ -10,7 +10,7 @@ import pytest
 
 from core.real import RealEnv
 from proxy.encryption.bucket_default import BucketEncryption
-from proxy.encryption.master_keys import FixedMasters, StoredKeys
+from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
@@ -55,7 +55,7 @@ def site():
     model = MemoryStore(env.wall_us, POLICIES)
     running = Site(encrypted(model, env))
     running.model = model
-    running.run(StoredKeys(model, env, FixedMasters(b"m" * 32)).create("invoices"))
+    running.run(StoredKeys(model, env, FixedMasterKeys(b"m" * 32)).create("invoices"))
     yield running
     running.stop()
 
@@ -217,7 +217,7 @@ def test_encryption_header_is_rejected_on_reads(site, s3, bucket) -> None:
 def test_disabled_kms_key_blocks_reads_and_writes(site, s3, bucket, size) -> None:
     """GET gives 400 for small and large objects, never an empty body. HEAD still works."""
     key = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": f"closed-{bucket}"}
-    keys = StoredKeys(site.model, site.env, FixedMasters(b"m" * 32))
+    keys = StoredKeys(site.model, site.env, FixedMasterKeys(b"m" * 32))
     site.run(keys.create(key["SSEKMSKeyId"]))
     site.run(keys.enable(key["SSEKMSKeyId"], enabled=False))
     where = {"Bucket": bucket, "Key": "k"}

@@ -19,7 +19,7 @@ from core.limits import GIB, MIB, OBJECT_BYTES_MAX
 from proxy import expirer
 from proxy.s3 import complete, copy, multipart, multipart_listing
 from proxy.s3.xml import parse
-from sim.uploads import Handler, call_of, completion
+from sim.uploads import Handler, build_call, completion_document
 from store import names
 from store.cluster_store import ClusterStore
 from store.record import OBJECTS, PARTS, UPLOADS, Draft, ListQuery
@@ -82,7 +82,7 @@ class Upload:
     ) -> Response:
         env = self.cloud.cluster.proxies[0].env
         upload_query = {"uploadId": self.id} if self.id else {}
-        call = call_of(
+        call = build_call(
             store, env, self.where, {**upload_query, **(query or {})}, body=body, headers=headers
         )
         return await handler(call)
@@ -96,7 +96,7 @@ class Upload:
 
     async def complete(self, store: Any, body: bytes = BODY) -> Response:
         return await self.request(
-            complete.complete_upload, store, body=completion({1: etag_of(body)})
+            complete.complete_upload, store, body=completion_document({1: etag_of(body)})
         )
 
     async def abort(self, store: Any) -> None:
@@ -215,7 +215,7 @@ def test_completion_with_different_parts_supersedes_a_hung_one() -> None:
     async def work(cloud: Cloud) -> None:
         upload = await begun(cloud)
         await upload.part(cloud.store, BODY[::-1], number=2)
-        parts = completion({2: etag_of(BODY[::-1])})
+        parts = completion_document({2: etag_of(BODY[::-1])})
         hung = PausingStore(cloud.store_of(1), "compose_object")
         late = asyncio.create_task(upload.complete(hung))
         await hung.there.wait()

@@ -12,9 +12,9 @@ from botocore.exceptions import ClientError
 
 from core.errors import Corrupt, Unavailable
 from proxy.s3.errors import S3Error
-from proxy.s3.expiration import ACCOUNT, CONTAINER, Counts, Expiration
+from proxy.s3.expiration import ACCOUNT, CONTAINER, LifecycleCounts, LifecycleWorker
 from proxy.s3.lifecycle import ATTRIBUTE, DAY_US, Rule, encode_rules, rules_of
-from proxy.s3.lifecycle_xml import _date_us, of_document, render
+from proxy.s3.lifecycle_xml import _date_us, parse_document, render
 from proxy.s3.xml import parse
 from store.record import ListQuery
 
@@ -32,10 +32,10 @@ def put(s3, bucket: str, *rules: dict[str, Any]) -> None:
     )
 
 
-def later(site, days: float) -> Counts:
+def later(site, days: float) -> LifecycleCounts:
     """Run a lifecycle pass as if `days` had passed."""
-    work = Expiration(site.env, site.store)
-    return site.run(work.one_pass(site.env.wall_us() + int(days * DAY_US)))
+    work = LifecycleWorker(site.env, site.store)
+    return site.run(work.run_pass(site.env.wall_us() + int(days * DAY_US)))
 
 
 def keys(s3, bucket: str) -> list[str]:
@@ -135,7 +135,7 @@ def test_invalid_rules_are_rejected_with_documented_codes(s3, bucket, rules, cod
 def test_objects_expire_at_midnight_after_their_days(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put(s3, bucket, rule(Expiration={"Days": 2}))
-    assert later(site, 1.99) == Counts()
+    assert later(site, 1.99) == LifecycleCounts()
     assert keys(s3, bucket) == ["a"]
     assert later(site, 3.01).objects == 1
     assert keys(s3, bucket) == []
@@ -152,7 +152,7 @@ def test_only_objects_matching_an_enabled_rule_expire(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="tmp/large", Body=b"x" * 100, Tagging="keep=no")
     both = {"Prefix": "tmp/", "Tags": [{"Key": "keep", "Value": "no"}], "ObjectSizeLessThan": 50}
     put(s3, bucket, rule(Filter={"And": both}), rule("off", Status="Disabled"))
-    assert later(site, 3) == Counts(objects=1)
+    assert later(site, 3) == LifecycleCounts(objects=1)
     assert keys(s3, bucket) == ["kept", "tmp/a", "tmp/b", "tmp/large"]
 
 
@@ -168,16 +168,16 @@ def test_incomplete_uploads_are_aborted(site, s3, bucket) -> None:
     s3.create_multipart_upload(Bucket=bucket, Key="other")
     abort = {"ID": "one", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}}
     put(s3, bucket, abort | {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}})
-    assert later(site, 3) == Counts(uploads=1)
+    assert later(site, 3) == LifecycleCounts(uploads=1)
     left = s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
     assert [upload["Key"] for upload in left] == ["other"]
 
 
 def test_bucket_is_scanned_daily_and_after_rule_changes(site, s3, bucket) -> None:
     put(s3, bucket, rule())
-    assert later(site, 3) == Counts()
+    assert later(site, 3) == LifecycleCounts()
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    assert later(site, 3) == Counts()
+    assert later(site, 3) == LifecycleCounts()
     put(s3, bucket, rule())
     assert later(site, 3).objects == 1
 
@@ -186,7 +186,7 @@ def test_deleted_rules_expire_nothing(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put(s3, bucket, rule())
     s3.delete_bucket_lifecycle(Bucket=bucket)
-    assert later(site, 9) == Counts()
+    assert later(site, 9) == LifecycleCounts()
     assert keys(s3, bucket) == ["a"]
     page = site.run(site.store.list_objects(ACCOUNT, CONTAINER, ListQuery()))
     assert not [row for row in page.rows if row.name.endswith(f"/{bucket}")]
@@ -216,7 +216,7 @@ def noted(site, bucket: str) -> str:
 
 def after_each_page(monkeypatch, bucket: str, change: Callable[[], Awaitable[object]]) -> None:
     """Run `change` right after each listing page of a bucket is read."""
-    read = Expiration._page
+    read = LifecycleWorker._page
 
     async def page(self, account, name, *arguments):
         result = await read(self, account, name, *arguments)
@@ -224,7 +224,7 @@ def after_each_page(monkeypatch, bucket: str, change: Callable[[], Awaitable[obj
             await change()
         return result
 
-    monkeypatch.setattr(Expiration, "_page", page)
+    monkeypatch.setattr(LifecycleWorker, "_page", page)
 
 
 def test_rules_deleted_during_a_page_expire_nothing(site, s3, bucket, monkeypatch) -> None:
@@ -236,7 +236,7 @@ def test_rules_deleted_during_a_page_expire_nothing(site, s3, bucket, monkeypatc
         await site.store.update_container(account, bucket, {ATTRIBUTE: None})
 
     after_each_page(monkeypatch, bucket, change)
-    assert later(site, 3) == Counts()
+    assert later(site, 3) == LifecycleCounts()
     assert keys(s3, bucket) == ["a"]
 
 
@@ -267,7 +267,7 @@ def test_rules_changed_during_a_pass_get_another_pass(site, s3, bucket, monkeypa
     put(s3, bucket, rule(Filter={"Prefix": "b"}))
     with monkeypatch.context() as patch:
         after_each_page(patch, bucket, lambda: asyncio.to_thread(put, s3, bucket, rule()))
-        assert later(site, 3) == Counts()
+        assert later(site, 3) == LifecycleCounts()
     assert later(site, 3).objects == 1
 
 
@@ -276,7 +276,7 @@ def test_uploads_survive_if_their_rule_is_removed_mid_pass(site, s3, bucket, mon
     abort = {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}}
     put(s3, bucket, rule(**abort))
     after_each_page(monkeypatch, bucket, lambda: asyncio.to_thread(put, s3, bucket, rule()))
-    assert later(site, 3) == Counts()
+    assert later(site, 3) == LifecycleCounts()
     assert s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
 
 
@@ -288,7 +288,7 @@ def test_interrupted_pass_does_not_skip_objects_on_later_days(
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
     put(s3, bucket, rule(Expiration={"Days": 3}))
     with monkeypatch.context() as patch:
-        read, pages = Expiration._page, []
+        read, pages = LifecycleWorker._page, []
 
         async def page(self, account, name, *arguments):
             if name == bucket:
@@ -297,7 +297,7 @@ def test_interrupted_pass_does_not_skip_objects_on_later_days(
                 raise Unavailable("Down")
             return await read(self, account, name, *arguments)
 
-        patch.setattr(Expiration, "_page", page)
+        patch.setattr(LifecycleWorker, "_page", page)
         later(site, 1)
     later(site, 5)
     later(site, 5)
@@ -343,7 +343,7 @@ def test_misplaced_filter_is_rejected_instead_of_matching_all(condition) -> None
         "<Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>"
     )
     with pytest.raises(S3Error, match="XML"):
-        of_document(parse(text.encode(), "LifecycleConfiguration"), ["new"])
+        parse_document(parse(text.encode(), "LifecycleConfiguration"), ["new"])
 
 
 def test_failures_before_an_interruption_are_retried_the_same_day(
@@ -353,7 +353,7 @@ def test_failures_before_an_interruption_are_retried_the_same_day(
     for key in "abc":
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
     put(s3, bucket, rule())
-    delete, read = site.store.delete_object, Expiration._page
+    delete, read = site.store.delete_object, LifecycleWorker._page
 
     async def failing(where, **options):
         if where.name == "a":
@@ -367,7 +367,7 @@ def test_failures_before_an_interruption_are_retried_the_same_day(
 
     with monkeypatch.context() as patch:
         patch.setattr(site.store, "delete_object", failing)
-        patch.setattr(Expiration, "_page", page)
+        patch.setattr(LifecycleWorker, "_page", page)
         later(site, 3)
     later(site, 3)
     later(site, 3)
@@ -382,7 +382,7 @@ def test_new_rules_apply_today_if_a_pass_ends_just_before_them(
     update, now_us = site.store.update_container, site.env.wall_us() + 3 * DAY_US
 
     async def late(*arguments):
-        await Expiration(site.env, site.store).one_pass(now_us)
+        await LifecycleWorker(site.env, site.store).run_pass(now_us)
         await update(*arguments)
 
     with monkeypatch.context() as patch:
@@ -396,10 +396,10 @@ def test_concurrent_workers_expire_each_object_once(site, s3, bucket) -> None:
         s3.put_object(Bucket=bucket, Key=f"{number}", Body=b"x")
     put(s3, bucket, rule())
 
-    async def both() -> list[Counts]:
+    async def both() -> list[LifecycleCounts]:
         now_us = site.env.wall_us() + 3 * DAY_US
-        workers = [Expiration(site.env, site.store) for _ in range(2)]
-        return await asyncio.gather(*(worker.one_pass(now_us) for worker in workers))
+        workers = [LifecycleWorker(site.env, site.store) for _ in range(2)]
+        return await asyncio.gather(*(worker.run_pass(now_us) for worker in workers))
 
     assert sum(counts.objects for counts in site.run(both())) == 20
     assert keys(s3, bucket) == []
@@ -424,7 +424,7 @@ def test_worker_continues_after_any_exception(site) -> None:
                 again.set()
             raise ValueError
 
-        work = Expiration(site.env, site.store, day_us=20_000)
+        work = LifecycleWorker(site.env, site.store, day_us=20_000)
         task = asyncio.create_task(work.run_forever(lambda: True, now_us))
         try:
             await asyncio.wait_for(again.wait(), 5)

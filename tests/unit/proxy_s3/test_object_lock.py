@@ -99,7 +99,7 @@ def test_invalid_lock_configuration_is_rejected(inner, code, words):
         inner = f"<ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule_}"
     root = "ObjectLockConfiguration"
     with pytest.raises(S3Error) as refused:
-        lock.of_configuration(parse(f"<{root}>{inner}</{root}>".encode(), root))
+        lock.parse_configuration(parse(f"<{root}>{inner}</{root}>".encode(), root))
     assert refused.value.code == code
     assert words in refused.value.message
 
@@ -108,7 +108,7 @@ def test_default_retention_may_be_100_years():
     root = "ObjectLockConfiguration"
     for bucket_lock in (BucketLock("COMPLIANCE", years=100), BucketLock("GOVERNANCE", days=36_500)):
         assert (
-            lock.of_configuration(parse(lock.render_configuration(bucket_lock), root))
+            lock.parse_configuration(parse(lock.render_configuration(bucket_lock), root))
             == bucket_lock
         )
 
@@ -236,7 +236,7 @@ def test_default_retention_does_not_require_a_checksum(site, s3, locking):
 def test_invalid_lock_headers_are_rejected(given, words):
     headers = {f"x-amz-object-lock-{name}".encode(): text.encode() for name, text in given.items()}
     with pytest.raises(S3Error, match=words) as refused:
-        lock.of_headers(headers, NOW_US)
+        lock.parse_headers(headers, NOW_US)
     assert refused.value.code == "InvalidArgument"
 
 
@@ -254,7 +254,7 @@ def test_invalid_lock_headers_are_rejected(given, words):
 )
 def test_invalid_retention_document_is_rejected(inner, code):
     with pytest.raises(S3Error) as refused:
-        lock.of_retention(parse(f"<Retention>{inner}</Retention>".encode(), "Retention"), NOW_US)
+        lock.parse_retention(parse(f"<Retention>{inner}</Retention>".encode(), "Retention"), NOW_US)
     assert refused.value.code == code
 
 
@@ -263,7 +263,7 @@ def test_retention_time_respects_time_zone_and_milliseconds():
         b"x-amz-object-lock-mode": b"GOVERNANCE",
         b"x-amz-object-lock-retain-until-date": b"2090-01-01T02:00:00.1234+02:00",
     }
-    until = lock.of_headers(headers, NOW_US)["lock:until-us"]
+    until = lock.parse_headers(headers, NOW_US)["lock:until-us"]
     assert lock.format_retain_until(until) == "2090-01-01T00:00:00.124Z"
 
 

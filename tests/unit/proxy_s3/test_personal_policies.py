@@ -9,7 +9,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from proxy.caller import AccessKey, Holder, Identity
+from proxy.caller import AccessKey, IamAttributes, Identity
 from tests.unit.proxy_s3.site import Site
 
 ACCESS, SECRET = "AKIAEXAMPLE0000BOB00", "secret"
@@ -33,7 +33,7 @@ STATEMENTS = [
 def site():
     running = Site()
     text = json.dumps({"Version": "2012-10-17", "Statement": STATEMENTS})
-    bob = Identity("bob", "AUTH_admin", operator=False, reader=False, holder=Holder(((text,),)))
+    bob = Identity("bob", "AUTH_admin", operator=False, reader=False, iam=IamAttributes(((text,),)))
     running.front._authenticator.keys[ACCESS] = AccessKey(SECRET, bob)
     root = running.client()
     root.create_bucket(Bucket="box")

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from proxy.s3.errors import S3Error
-from proxy.s3.form import Form, boundary_of
+from proxy.s3.form import FormParser, boundary_of
 from tests.unit.proxy_s3.signer import ACCESS_KEY, NONE, SECRET_KEY, UNSIGNED
 from tests.unit.proxy_s3.test_multipart_api import BIG
 
@@ -338,7 +338,7 @@ def test_a_form_cut_at_any_byte_stores_nothing(site, bucket):
 @pytest.mark.parametrize("size", [1, 2, 5, 64, 1000])
 def test_form_parsing_is_independent_of_chunk_size(size):
     body = encode([("a", "1"), ("b", ""), ("c", "x\r\ny")], b"\r\n--almost\r\n--")
-    form = Form(BOUNDARY.encode())
+    form = FormParser(BOUNDARY.encode())
     file = b""
     for at in range(0, len(body), size):
         file += b"".join(form.feed(body[at : at + size]))

@@ -12,7 +12,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from proxy.s3.errors import S3Error
-from proxy.s3.sigv4 import with_query
+from proxy.s3.sigv4 import merge_query_headers
 from tests.support.stalled_client import stall
 from tests.unit.proxy_s3.signer import (
     HEADER,
@@ -89,10 +89,10 @@ def test_invalid_headers_are_also_rejected_in_a_signed_query(site, bucket, name,
 def test_query_amz_parameters_are_merged_into_headers():
     """A real header takes precedence, and names are case-insensitive."""
     pairs = [("X-Amz-Meta-A", "query"), ("x-amz-meta-b", "query"), ("X-Amz-Date", "1"), ("y", "z")]
-    merged = with_query({b"x-amz-meta-a": b"header"}, pairs)
+    merged = merge_query_headers({b"x-amz-meta-a": b"header"}, pairs)
     assert merged == {b"x-amz-meta-a": b"header", b"x-amz-meta-b": b"query"}
     with pytest.raises(S3Error, match="cannot be represented"):
-        with_query({}, [("x-amz-meta-a", "a\0")])
+        merge_query_headers({}, [("x-amz-meta-a", "a\0")])
 
 
 def test_a_signed_header_may_come_on_two_lines(site, s3, bucket):

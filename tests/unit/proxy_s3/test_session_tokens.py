@@ -21,7 +21,7 @@ def site():
     running = Site()
     gate = running.front._authenticator
     gate.keys[f"{ACCESS}/{TOKEN}"] = AccessKey(SECRET, gate._credentials.identity)
-    gate.keys[f"{ACCESS}/old"] = AccessKey(SECRET, gate._credentials.identity, ends_us=1)
+    gate.keys[f"{ACCESS}/old"] = AccessKey(SECRET, gate._credentials.identity, expires_us=1)
     running.client().create_bucket(Bucket="box")
     running.client().put_object(Bucket="box", Key="k", Body=b"hello")
     yield running

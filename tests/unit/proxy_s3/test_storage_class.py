@@ -10,9 +10,9 @@ from botocore.exceptions import ClientError
 
 from core.errors import Refused
 from core.real import RealEnv
-from proxy.s3.expiration import Counts, Expiration
+from proxy.s3.expiration import LifecycleCounts, LifecycleWorker
 from proxy.s3.lifecycle import DAY_US
-from proxy.s3.storage_class import checked, onward
+from proxy.s3.storage_class import transition_target, validate_mapping
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
 from tests.unit.proxy_s3.site import Site
@@ -60,9 +60,9 @@ def put_rule(s3, bucket: str, **actions: Any) -> None:
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
 
 
-def later(site, days: float, classes=CLASSES) -> Counts:
-    work = Expiration(site.env, site.store, classes=classes)
-    return site.run(work.one_pass(site.env.wall_us() + int(days * DAY_US)))
+def later(site, days: float, classes=CLASSES) -> LifecycleCounts:
+    work = LifecycleWorker(site.env, site.store, classes=classes)
+    return site.run(work.run_pass(site.env.wall_us() + int(days * DAY_US)))
 
 
 def class_of(s3, bucket: str, key: str = "k", **options: str) -> str | None:
@@ -201,10 +201,10 @@ def test_objects_transition_when_due(site, s3, bucket) -> None:
     before = s3.head_object(Bucket=bucket, Key="k")
     two = [{"Days": 30, "StorageClass": "STANDARD_IA"}, {"Days": 60, **GLACIER_IR}]
     put_rule(s3, bucket, Transitions=two)
-    assert later(site, 20) == Counts()
+    assert later(site, 20) == LifecycleCounts()
     for days, name in ((35, "STANDARD_IA"), (70, "GLACIER_IR")):
-        assert later(site, days) == Counts(moved=1)
-        assert later(site, days + 2) == Counts()
+        assert later(site, days) == LifecycleCounts(moved=1)
+        assert later(site, days + 2) == LifecycleCounts()
         after = s3.head_object(Bucket=bucket, Key="k")
         assert after["StorageClass"] == name
         assert site.store.lies_in["k"] == CLASSES[name]
@@ -220,7 +220,7 @@ def test_transition_respects_size_and_tag_filters(site, s3, bucket) -> None:
     both = {"Tags": [{"Key": "move", "Value": "yes"}], "ObjectSizeGreaterThan": 1}
     transition = {"Days": 0, **GLACIER_IR}
     put_rule(s3, bucket, Filter={"And": both}, Transitions=[transition])
-    assert later(site, 2) == Counts(moved=1)
+    assert later(site, 2) == LifecycleCounts(moved=1)
     assert [class_of(s3, bucket, key) for key in "ab"] == ["GLACIER_IR", None]
 
 
@@ -233,8 +233,8 @@ def test_noncurrent_versions_transition_even_if_locked(site, s3, bucket) -> None
     ]
     older = {"NoncurrentDays": 3, "NewerNoncurrentVersions": 1, **GLACIER_IR}
     put_rule(s3, where["Bucket"], NoncurrentVersionTransitions=[older])
-    assert later(site, 1) == Counts()
-    assert later(site, 9) == Counts(moved=2)
+    assert later(site, 1) == LifecycleCounts()
+    assert later(site, 9) == LifecycleCounts(moved=2)
     versions = s3.list_object_versions(Bucket=where["Bucket"])["Versions"]
     assert [version["VersionId"] for version in versions] == ids[::-1]
     version_classes = [version["StorageClass"] for version in versions]
@@ -251,24 +251,24 @@ def test_transition_is_throttled_before_moving_data(site, s3, bucket) -> None:
     async def take(byte_count: int) -> None:
         throttle_calls.append((byte_count, site.store.lies_in["k"]))
 
-    work = Expiration(site.env, site.store, classes=CLASSES, take=take)
-    assert site.run(work.one_pass(site.env.wall_us() + 2 * DAY_US)).moved == 1
+    work = LifecycleWorker(site.env, site.store, classes=CLASSES, take=take)
+    assert site.run(work.run_pass(site.env.wall_us() + 2 * DAY_US)).moved == 1
     assert throttle_calls == [(len(LARGE), "")]
 
 
 def test_transition_to_an_unmapped_class_moves_no_data(site, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=LARGE)
     put_rule(s3, bucket, Transitions=[{"Days": 0, **GLACIER_IR}])
-    assert later(site, 3, classes={}) == Counts(moved=1)
+    assert later(site, 3, classes={}) == LifecycleCounts(moved=1)
     assert class_of(s3, bucket) == "GLACIER_IR"
     assert site.store.lies_in["k"] == ""
 
 
 def test_objects_only_transition_to_colder_classes() -> None:
-    assert onward("STANDARD", {"STANDARD_IA", "GLACIER_IR"}) == "GLACIER_IR"
-    assert onward("GLACIER_IR", {"STANDARD_IA"}) == ""
-    assert onward("ONEZONE_IA", {"GLACIER_IR"}) == ""
-    assert onward("STANDARD_IA", {"STANDARD_IA"}) == ""
+    assert transition_target("STANDARD", {"STANDARD_IA", "GLACIER_IR"}) == "GLACIER_IR"
+    assert transition_target("GLACIER_IR", {"STANDARD_IA"}) == ""
+    assert transition_target("ONEZONE_IA", {"GLACIER_IR"}) == ""
+    assert transition_target("STANDARD_IA", {"STANDARD_IA"}) == ""
 
 
 @pytest.mark.parametrize(
@@ -281,5 +281,5 @@ def test_objects_only_transition_to_colder_classes() -> None:
 )
 def test_invalid_class_mapping_is_rejected_with_a_reason(classes, text) -> None:
     with pytest.raises(Refused, match=text):
-        checked(classes, POLICIES)
-    assert checked(CLASSES, POLICIES) == CLASSES
+        validate_mapping(classes, POLICIES)
+    assert validate_mapping(CLASSES, POLICIES) == CLASSES

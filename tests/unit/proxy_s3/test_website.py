@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 
 from proxy.s3 import website
 from proxy.s3.errors import S3Error
-from proxy.s3.website import Redirect, Rule, Website, location
+from proxy.s3.website import Redirect, Rule, Website, redirect_url
 from proxy.s3.xml import parse
 from tests.unit.proxy_s3.signer import Wire
 from tests.unit.proxy_s3.site import CREDENTIALS, Answer, Site
@@ -66,7 +66,7 @@ def configure(client, name, **more):
 
 def of_xml(inner: str) -> Website:
     body = f"<WebsiteConfiguration>{inner}</WebsiteConfiguration>".encode()
-    return website.of_document(parse(body, "WebsiteConfiguration"))
+    return website.parse_document(parse(body, "WebsiteConfiguration"))
 
 
 def rule_xml(redirect: str, condition: str = "") -> str:
@@ -314,7 +314,7 @@ def test_redirect_all_requests_to_another_host(web, client):
 def test_redirect_prefix_may_add_a_query_and_key_is_escaped():
     """On-demand image resizing uses this. A line break in the key is percent-encoded."""
     resize = Redirect("api.example.org", "https", prefix="resize?key=")
-    assert location(resize, "http://a", "200/ü\r\n.png", "x=1") == (
+    assert redirect_url(resize, "http://a", "200/ü\r\n.png", "x=1") == (
         "https://api.example.org/resize?key=200/%C3%BC%0D%0A.png"
     )
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 from sim.cluster import POLICIES, SimCluster
-from sim.faults import quiet
+from sim.faults import no_faults
 from sim.loop import SimLoop
 from store.cluster_store import ClusterStore
 from store.record import Draft, ObjectName, StoredObject
@@ -41,7 +41,9 @@ class Cloud:
         self, loop: SimLoop, seed: int = 1, broken: frozenset[str] = frozenset(), nodes: int = 4
     ) -> None:
         self.loop = loop
-        self.cluster = SimCluster(loop, seed, quiet(), nodes=nodes, broken=broken, repairing=False)
+        self.cluster = SimCluster(
+            loop, seed, no_faults(), nodes=nodes, broken=broken, repairing=False
+        )
 
     async def start(self) -> Cloud:
         self.cluster.start()
@@ -142,5 +144,5 @@ def on_cloud(
         return result
     finally:
         with contextlib.suppress(asyncio.CancelledError):
-            loop.end()
+            loop.shut_down()
         asyncio.set_event_loop(None)

@@ -73,7 +73,7 @@ async def drop(cluster: LocalCluster, extent: Extent, devices: list[int]) -> Non
     for number in devices:
         target = cluster.cluster.targets[number]
         call = wire.encode(wire.DropBlobs([extent.blob]))
-        assert (await target.bulk.ask(wire.DROP_BLOBS, number, call)).status == wire.OK
+        assert (await target.bulk.request(wire.DROP_BLOBS, number, call)).status == wire.OK
 
 
 def reads(cluster: LocalCluster) -> int:

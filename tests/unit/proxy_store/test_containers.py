@@ -8,10 +8,10 @@ import pytest
 
 from core.ballot import ZERO
 from core.errors import Conflict, NotFound, RingstackError, Stale
-from store.containers import Handle
+from store.containers import ContainerHandle
 from store.purge import DELETED_RANGE
 from store.record import UPLOADS, Draft, ListQuery, ObjectName
-from store.register_types import Decide, Mutated, Register
+from store.register_types import Decide, MutationResult, Register
 from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, pieces, where
 
 
@@ -80,7 +80,7 @@ def test_purge_note_of_a_later_deletion_is_preserved() -> None:
         await store.purge.record_intent(A, C, handle, 0)
         other.purge.begin = lambda handle: None  # type: ignore[method-assign]
 
-        async def late(account: str, container: str) -> Handle:
+        async def late(account: str, container: str) -> ContainerHandle:
             stale_handle = await read(account, container)
             await other.delete_container(account, container)
             return stale_handle
@@ -199,10 +199,10 @@ def test_create_succeeds_if_deleted_before_it_is_acknowledged() -> None:
         registers = cloud.store.registers
         mutate = registers.mutate
 
-        async def slow(register: Register, decide: Decide) -> Mutated:
+        async def slow(register: Register, decide: Decide) -> MutationResult:
             await mutate(register, decide)
             await cloud.store_of(1).delete_container(A, "new")
-            return Mutated(await registers.read(register), ZERO, None, certain=False)
+            return MutationResult(await registers.read(register), ZERO, None, certain=False)
 
         registers.mutate = slow  # type: ignore[method-assign, assignment]
         assert await cloud.store.create_container(A, "new", policy=None, change={})

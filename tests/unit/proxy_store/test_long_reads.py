@@ -10,7 +10,7 @@ import pytest
 from core.errors import Corrupt, Unavailable
 from core.limits import STRIPE_BYTES
 from proxy import expirer
-from store.reader_leases import READING_RANGE
+from store.reader_leases import LEASE_RANGE
 from store.record import ListQuery, Summary
 from tests.unit.proxy_store.cloud import Cloud, now_s, on_cloud, where
 
@@ -25,7 +25,7 @@ def piece_count(cloud: Cloud) -> int:
 
 async def notes(cloud: Cloud) -> int:
     """Count the records that announce active readers."""
-    page = await cloud.store._ranges.page(READING_RANGE, 0, ListQuery(limit=100), Summary)
+    page = await cloud.store._ranges.page(LEASE_RANGE, 0, ListQuery(limit=100), Summary)
     return len(page.rows)
 
 

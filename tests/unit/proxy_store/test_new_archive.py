@@ -13,7 +13,7 @@ from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, pieces, where
 def test_proxies_with_a_cached_container_archive_immediately() -> None:
     async def work(cloud: Cloud) -> None:
         here, other = (
-            ArchivingStore(cloud.store_of(number), RealEnv(), settling_s=CACHE_S)
+            ArchivingStore(cloud.store_of(number), RealEnv(), propagation_s=CACHE_S)
             for number in range(2)
         )
 

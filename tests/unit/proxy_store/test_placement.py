@@ -8,7 +8,7 @@ import dataclasses
 from ring.build import build_all
 from ring.epoch import Epoch
 from store.repair.blobs import BlobRepair
-from store.repair.plan import piece_work
+from store.repair.plan import plan_piece_repair
 from store.repair.tables import fetch_all
 from store.repair.throttle import Throttle
 from tests.unit.proxy_store.cloud import REPLICATED, Cloud, on_cloud, where
@@ -80,7 +80,7 @@ def test_repair_pass_finishes_with_its_starting_epoch() -> None:
         cloud.cluster.nodes[0].start()
         await asyncio.sleep(3)
         tables = await fetch_all(links.targets)
-        fills, gives = piece_work(links.epoch, tables, [0, 1, 2, 3])
+        fills, gives = plan_piece_repair(links.epoch, tables, [0, 1, 2, 3])
         assert fills
         assert gives
         repair = BlobRepair(links, cloud.store.blobs, Throttle())

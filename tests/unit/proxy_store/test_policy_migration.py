@@ -13,10 +13,10 @@ from core.real import RealEnv
 from objectd import wire
 from store.contract import Check
 from store.names import decode_object, object_entry
-from store.policy_transition import Move
+from store.policy_transition import PolicyTransition
 from store.reaper import DELAY_S
 from store.record import STORAGE_CLASS, Draft, ObjectRecord, StoredObject, Versions
-from store.register_types import Stored
+from store.register_types import StoredRecord
 from store.versions import ATTRIBUTE, ENABLED, NULL
 from tests.unit.proxy_store.cloud import ERASURE, A, C, Cloud, on_cloud, pieces, where
 
@@ -160,8 +160,8 @@ def test_move_does_not_apply_to_a_marker_replacing_the_object() -> None:
     """Neither record has blobs, and with suspended versioning both are the null version."""
     old = ObjectRecord(1, 5, "e", "a/b", {}, (), 5)
     marker = ObjectRecord(2, 0, "", "", {}, (), 0, versions=Versions(NULL, marker=True))
-    move = Move(RealEnv(), old, (), None, CHANGE)
-    entry = move(Stored(ZERO, wire.LIVE, object_entry(old, b"small").record, b"small"))
+    move = PolicyTransition(RealEnv(), old, (), None, CHANGE)
+    entry = move(StoredRecord(ZERO, wire.LIVE, object_entry(old, b"small").record, b"small"))
     assert decode_object(entry.record).attributes == CHANGE
     with pytest.raises(PreconditionFailed, match="changed"):
-        move(Stored(ZERO, wire.HIDDEN, object_entry(marker, b"").record, b""))
+        move(StoredRecord(ZERO, wire.HIDDEN, object_entry(marker, b"").record, b""))

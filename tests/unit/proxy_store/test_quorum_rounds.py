@@ -9,8 +9,8 @@ from core.rpc.frame import Frame
 from core.rpc.link import LOST
 from objectd import wire
 from store.cluster import Target
-from store.majority import plain
-from store.round import SLOW_FOR_S, Round, preferred
+from store.majority import simple_majority
+from store.round import SLOW_FOR_S, Round, preferred_replicas
 from tests.support.virtual_time import World, run
 
 
@@ -48,11 +48,11 @@ class FakeLink:
             self.open.discard(number)
             reply(frame)
 
-    def tell(self, operation: int, device: int, head: bytes, body: Any) -> None:
+    def notify(self, operation: int, device: int, head: bytes, body: Any) -> None:
         del operation, device, body
         self.told.append(head)
 
-    def forget(self, number: int) -> None:
+    def abandon(self, number: int) -> None:
         self.open.discard(number)
 
 
@@ -68,7 +68,7 @@ def rounds(answers: list[tuple[float | None, int]], **options: Any):
         targets: Any = [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
         began = world.loop.time()
         replies = await Round(
-            targets, 1, lambda position: b"%d" % position, enough=plain(3).granted
+            targets, 1, lambda position: b"%d" % position, enough=simple_majority(3).granted
         ).run(timeout_s=3.0, **options)
         await asyncio.sleep(0)
         call_times = [[round(at - began, 4) for at in link.asked_at] for link in links]
@@ -135,14 +135,17 @@ def test_connected_replicas_are_preferred_in_rotation() -> None:
             links = [FakeLink(world.loop, 0, OK if is_up else LOST) for is_up in up]
             return [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
 
-        assert [preferred(targets(True, True, True), plain(3), turn) for turn in range(3)] == [
+        assert [
+            preferred_replicas(targets(True, True, True), simple_majority(3), turn)
+            for turn in range(3)
+        ] == [
             [0, 1],
             [1, 2],
             [2, 0],
         ]
-        assert preferred(targets(False, True, True), plain(3), 0) == [1, 2]
-        assert preferred(targets(False, False, True), plain(3), 0) == [2, 0]
-        assert len(preferred(targets(False, False, False), plain(3), 1)) == 2
+        assert preferred_replicas(targets(False, True, True), simple_majority(3), 0) == [1, 2]
+        assert preferred_replicas(targets(False, False, True), simple_majority(3), 0) == [2, 0]
+        assert len(preferred_replicas(targets(False, False, False), simple_majority(3), 1)) == 2
 
     run(work)
 
@@ -155,14 +158,14 @@ def test_slow_replicas_are_temporarily_called_last() -> None:
         targets: Any = [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
         for expected_s in (0.051, 0.001):
             began = world.loop.time()
-            first = preferred(targets, plain(3), 0)
-            await Round(targets, 1, lambda _: b"", enough=plain(3).granted).run(
+            first = preferred_replicas(targets, simple_majority(3), 0)
+            await Round(targets, 1, lambda _: b"", enough=simple_majority(3).granted).run(
                 first=first, timeout_s=3.0
             )
             assert round(world.loop.time() - began, 4) == expected_s
-        assert preferred(targets, plain(3), 0) == [1, 2]
+        assert preferred_replicas(targets, simple_majority(3), 0) == [1, 2]
         await asyncio.sleep(SLOW_FOR_S)
-        assert preferred(targets, plain(3), 0) == [0, 1]
+        assert preferred_replicas(targets, simple_majority(3), 0) == [0, 1]
 
     run(work)
 
@@ -176,7 +179,9 @@ def test_uncalled_replicas_can_be_notified_afterwards() -> None:
     async def work(world: World) -> list[FakeLink]:
         links = [FakeLink(world.loop, 0.01, OK) for _ in range(3)]
         targets: Any = [Target(n, link, link) for n, link in enumerate(links)]  # type: ignore[arg-type]
-        quorum_round = Round(targets, 1, lambda position: b"%d" % position, enough=plain(3).granted)
+        quorum_round = Round(
+            targets, 1, lambda position: b"%d" % position, enough=simple_majority(3).granted
+        )
         done: list[int] = []
         quorum_round.begin(
             first=[0, 2],

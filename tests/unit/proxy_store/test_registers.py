@@ -8,7 +8,7 @@ import pytest
 
 from core.errors import Refused, Unavailable
 from objectd import wire
-from store.register_types import NewRecord, Register, Stored
+from store.register_types import NewRecord, Register, StoredRecord
 from store.registers import NO_MAJORITY_S
 from tests.unit.proxy_store.cloud import Cloud, on_cloud
 
@@ -41,7 +41,7 @@ def test_change_rejected_as_too_large_never_becomes_visible() -> None:
         await registers.mutate(register, lambda _: NewRecord(b"\x01"))
         tries = 0
 
-        def decide(_: Stored) -> NewRecord:
+        def decide(_: StoredRecord) -> NewRecord:
             nonlocal tries
             tries += 1
             if tries > 1:

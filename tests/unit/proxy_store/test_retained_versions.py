@@ -268,10 +268,10 @@ def test_locked_version_is_never_treated_as_expired(
 def test_removing_one_of_50000_versions_is_fast() -> None:
     """It blocks the whole proxy. It takes about 0.5 s of CPU, or 30 s if copying were quadratic."""
     version = ObjectRecord(1, 1, "e" * 32, "", {}, (), 0)
-    record = versions.joined([version] * 50_000)
+    record = versions.combine([version] * 50_000)
     assert record is not None
     began_s = time.process_time()
-    left = versions.joined(versions.history(record)[1:])
+    left = versions.combine(versions.history(record)[1:])
     assert time.process_time() - began_s < 5
     assert left is not None
     assert left.versions is not None

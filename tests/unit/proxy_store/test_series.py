@@ -8,9 +8,9 @@ import pytest
 
 from core.errors import PreconditionFailed
 from objectd import wire
-from sim.workload import absent
+from sim.workload import require_absent
 from store.propose import QuorumValue
-from store.range_prepare import NAMES_MAX, SERIES_RETRY_S, SERIES_S, Series, after
+from store.range_prepare import NAMES_MAX, SERIES_RETRY_S, SERIES_S, Series, prefix_end
 from store.record import Draft
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
@@ -20,7 +20,7 @@ GRANT = QuorumValue(wire.ReplicaState(), b"", confirmed=True, complete=True)
 async def add(cloud: Cloud, number: int, body: bytes = b"x", store: int = 0) -> None:
     draft = Draft("a/b", {}, etag=body.hex())
     name = where(f"log/{number:04d}")
-    await cloud.store_of(store).put_bytes(name, body, draft, check=absent, series="log/")
+    await cloud.store_of(store).put_bytes(name, body, draft, check=require_absent, series="log/")
 
 
 def prepares(cloud: Cloud) -> tuple[int, int]:
@@ -95,7 +95,7 @@ def test_series_ballot_is_used_at_most_once_per_name() -> None:
     series = Series(b"log/", b"log/3", until_s=10.0)
     assert series.is_valid(b"log/", stage=0, config=1, now_s=5.0), "somebody is asking for it"
     assert not series.claim(b"log/3"), "nobody has promised yet"
-    series.granted(b"b" * 16, GRANT, stage=0, config=1)
+    series.on_granted(b"b" * 16, GRANT, stage=0, config=1)
     assert [series.claim(name) for name in (b"log/3", b"log/3", b"log/2", b"log/4")] == [
         True, False, False, True,
     ]  # fmt: skip
@@ -107,4 +107,4 @@ def test_series_ballot_is_used_at_most_once_per_name() -> None:
     for number in range(NAMES_MAX):
         series.claim(b"log/5/%d" % number)
     assert not series.is_valid(b"log/", stage=0, config=1, now_s=5.0)
-    assert b"log/\xf4\x8f" < after(b"log/") == b"log0"
+    assert b"log/\xf4\x8f" < prefix_end(b"log/") == b"log0"

@@ -16,7 +16,7 @@ from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
 from volume.objects import StoreObjects
-from volume.tuning import STANDARD
+from volume.tuning import DEFAULT_TUNING
 
 MOST_S = 0.3
 NAMES = range(4)
@@ -94,7 +94,7 @@ def test_volume_is_taken_over_quickly_when_its_machine_dies() -> None:
         def volumes(number: int) -> StoreVolumes:
             env = cloud.cluster.proxies[number].env
             objects = StoreObjects(cloud.store_of(number))
-            return StoreVolumes(create_context(env, objects, MemoryKeys(env), STANDARD))
+            return StoreVolumes(create_context(env, objects, MemoryKeys(env), DEFAULT_TUNING))
 
         for silent in range(4):
             name = f"v{silent}"

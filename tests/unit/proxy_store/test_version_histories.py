@@ -16,7 +16,7 @@ from store.cluster_store import ClusterStore
 from store.names import PART_CHECK_S
 from store.record import VERSIONS, Draft, ListQuery, ObjectRecord
 from store.repair.throttle import Throttle
-from store.sweep.orphans import Orphans
+from store.sweep.orphans import OrphanSweep
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
 from tests.unit.proxy_store.test_retained_versions import expire
 
@@ -168,7 +168,7 @@ class History:
         links = self.cloud.cluster.proxies[0]._links
         assert links is not None
         for _ in range(3):
-            await Orphans(links, Throttle(1e12)).one_pass()
+            await OrphanSweep(links, Throttle(1e12)).run_pass()
 
     # -- Checks -----------------------------------------------------------------------------------
 

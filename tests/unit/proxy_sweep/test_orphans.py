@@ -15,11 +15,11 @@ from objectd import wire
 from objectd.device import Device
 from objectd.index import rows
 from store import envelope, names
-from store.blobs import Written
+from store.blobs import WrittenBlob
 from store.cluster import Target
 from store.record import Draft, ObjectName, ObjectRecord
 from store.repair.throttle import Throttle
-from store.sweep.orphans import Orphans, Swept
+from store.sweep.orphans import OrphanSweep, SweepResult
 from tests.support.local_cluster import LocalCluster
 from tests.unit.proxy_repair.test_repair import create_containers, draft, pieces, repair
 
@@ -41,8 +41,8 @@ def replaced(device: Device) -> list[tuple[bytes, bytes]]:
     return list(device.index.scan(b"W", b"X"))
 
 
-async def sweep(cluster: LocalCluster, slice_blobs: int = 1000) -> Swept:
-    return await Orphans(cluster.cluster, Throttle(1e12), slice_blobs=slice_blobs).one_pass()
+async def sweep(cluster: LocalCluster, slice_blobs: int = 1000) -> SweepResult:
+    return await OrphanSweep(cluster.cluster, Throttle(1e12), slice_blobs=slice_blobs).run_pass()
 
 
 async def put(cluster: LocalCluster, container: str, name: str) -> None:
@@ -143,7 +143,7 @@ def test_pass_with_a_corrupt_replaced_record_is_abandoned(tmp_path: Path) -> Non
         await put(cluster, "plain", "o")
         await orphan(cluster, 2)
         await sweep(cluster)
-        await Orphans(cluster.cluster, Throttle(1e12))._begin()
+        await OrphanSweep(cluster.cluster, Throttle(1e12))._begin()
         await put(cluster, "plain", "o")
         blobs_before = blobs(cluster)
         devices = [
@@ -230,7 +230,7 @@ class Rounds:
 
     async def prepare(self, target: Target, number: int) -> wire.ReplicaState:
         call = wire.Prepare(self.range_id, b"name", self.ballot(number), wire.WANT_ALL)
-        frame = await target.link.ask(wire.PREPARE, target.device, wire.encode(call))
+        frame = await target.link.request(wire.PREPARE, target.device, wire.encode(call))
         assert frame.status == wire.OK
         return wire.decode_replica_state(frame.head)
 
@@ -238,8 +238,8 @@ class Rounds:
         self, target: Target, number: int, record: ObjectRecord, *, basis: int, stamp: int
     ) -> Frame:
         entry = names.object_entry(record, b"")
-        child = envelope.descend(envelope.EMPTY, self.ballot(1), entry.record)
-        body = entry.summary + envelope.seal(child)
+        child = envelope.child_envelope(envelope.EMPTY, self.ballot(1), entry.record)
+        body = entry.summary + envelope.encode_envelope(child)
         call = wire.Accept(
             self.range_id,
             b"name",
@@ -253,10 +253,10 @@ class Rounds:
             basis=basis,
             stamp=stamp,
         )
-        return await target.link.ask(wire.ACCEPT, target.device, wire.encode(call), body)
+        return await target.link.request(wire.ACCEPT, target.device, wire.encode(call), body)
 
 
-def record_of(written: Written) -> ObjectRecord:
+def record_of(written: WrittenBlob) -> ObjectRecord:
     size = written.extent.length
     return ObjectRecord(1, size, "etag", "text/plain", {}, (written.extent,), size)
 
@@ -282,7 +282,7 @@ def test_record_replaced_on_its_only_holder_can_still_be_chosen(
         first = await rounds.accept(a, 1, record_of(old), basis=0, stamp=old.stamp)
         assert first.status == wire.OK
         await sweep(cluster)
-        conductor = Orphans(cluster.cluster, Throttle(1e12), broken=frozenset({broken}))
+        conductor = OrphanSweep(cluster.cluster, Throttle(1e12), broken=frozenset({broken}))
         await conductor._begin()
         promises = [await rounds.prepare(target, 5) for target in (a, c)]
         new = await cluster.store.blobs.write(policy, bytes(16), BODY)

@@ -14,7 +14,7 @@ from store import envelope as envelopes
 from store.record import ObjectName
 from store.registers import _Attempt
 from store.repair.throttle import Throttle
-from store.sweep.tombstones import EVERYTHING, Reclaimed, Tombstones
+from store.sweep.tombstones import MAX_BALLOT, ReclaimResult, TombstoneSweep
 from tests.support.local_cluster import LocalCluster
 from tests.unit.proxy_repair.test_repair import create_containers, draft, pieces, repair
 
@@ -31,7 +31,7 @@ def tombstone_count(cluster: LocalCluster) -> int:
         for range_id in device.ranges():
             count += len(
                 device.reclaim.tombstones(
-                    maintenance_wire.TombstonesCall(range_id, wire.ANY_CONFIG, b"", EVERYTHING)
+                    maintenance_wire.TombstonesCall(range_id, wire.ANY_CONFIG, b"", MAX_BALLOT)
                 ).rows
             )
     return count
@@ -45,8 +45,10 @@ async def fill(cluster: LocalCluster, *, keep: int = 5) -> None:
         await cluster.store.delete_object(ObjectName(ACCOUNT, "plain", name))
 
 
-async def sweep(cluster: LocalCluster, older_than_us: int = FUTURE_US) -> Reclaimed:
-    return await Tombstones(cluster.cluster, Throttle(1e12), older_than_us=older_than_us).one_pass()
+async def sweep(cluster: LocalCluster, older_than_us: int = FUTURE_US) -> ReclaimResult:
+    return await TombstoneSweep(
+        cluster.cluster, Throttle(1e12), older_than_us=older_than_us
+    ).run_pass()
 
 
 def run(root: Path, scenario) -> None:
@@ -64,9 +66,9 @@ def test_old_tombstones_are_reclaimed_and_names_are_reusable(tmp_path: Path) -> 
     async def scenario(cluster: LocalCluster) -> None:
         await fill(cluster)
         await repair(cluster)
-        assert await sweep(cluster, 3_600_000_000) == Reclaimed(0, complete=True)
+        assert await sweep(cluster, 3_600_000_000) == ReclaimResult(0, complete=True)
         assert tombstone_count(cluster) == 45
-        assert await sweep(cluster) == Reclaimed(15, complete=True)
+        assert await sweep(cluster) == ReclaimResult(15, complete=True)
         assert tombstone_count(cluster) == 0
         for number in range(4):
             await cluster.stop(number)
@@ -94,7 +96,7 @@ def test_unavailable_or_lagging_replica_blocks_reclamation(tmp_path: Path) -> No
         away = cluster.cluster.index_replicas(handle.range_id("objects")).targets[1].device
         await cluster.stop(away)
         await fill(cluster)
-        assert await sweep(cluster) == Reclaimed(0, complete=False)
+        assert await sweep(cluster) == ReclaimResult(0, complete=False)
         assert tombstone_count(cluster) == 30
         await cluster.start(away)
         assert await cluster.cluster.wait_up(5)
@@ -135,10 +137,10 @@ def test_request_outcome_is_unknown_below_the_tombstone_floor(tmp_path: Path) ->
         attempt = _Attempt(wire.WANT_META)
         attempt.sent, attempt.request_id = True, floor
         registers = cluster.store.registers
-        parent = envelopes.raised(envelopes.EMPTY, floor)
+        parent = envelopes.with_floor(envelopes.EMPTY, floor)
         with pytest.raises(UnknownOutcome):
             registers._already_applied(parent, attempt)
-        child = envelopes.descend(parent, EVERYTHING, b"\xc0")
+        child = envelopes.child_envelope(parent, MAX_BALLOT, b"\xc0")
         with pytest.raises(UnknownOutcome):
             registers._already_applied(child, attempt)
         assert clock_of(floor) > 0

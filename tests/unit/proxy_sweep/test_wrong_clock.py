@@ -6,7 +6,7 @@ import asyncio
 
 from core.ballot import clock_of
 from store.repair.throttle import Throttle
-from store.sweep.orphans import Orphans
+from store.sweep.orphans import OrphanSweep
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
 TEN_YEARS_US = 10 * 365 * 86_400 * 1_000_000
@@ -54,9 +54,9 @@ def test_clock_that_is_ahead_does_not_trigger_back_to_back_sweeps() -> None:
         cloud.cluster.nodes[1].process.env.skew_us = day_us // 12
         links = cloud.cluster.proxies[0]._links
         assert links is not None
-        sweep = Orphans(links, Throttle(1e12))
-        assert await sweep.due(day_us)
-        assert not (await sweep.one_pass()).problem
-        assert not await sweep.due(day_us)
+        sweep = OrphanSweep(links, Throttle(1e12))
+        assert await sweep.is_due(day_us)
+        assert not (await sweep.run_pass()).problem
+        assert not await sweep.is_due(day_us)
 
     on_cloud(work)

@@ -15,7 +15,7 @@ from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from store.contract import Store
 from tests.model.memory_store import MemoryStore
-from tests.support.static_authenticator import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 from tests.unit.proxy_swift.wire import Client
 
 POLICIES = (
@@ -42,13 +42,13 @@ class Site:
         """Start the server. `over` wraps the in-memory store for the Swift API."""
         self.env = RealEnv()
         self.store = MemoryStore(self.env.wall_us, POLICIES)
-        self.is_useful = True
-        gate = StaticGate(self.env, CREDENTIALS)
+        self.is_healthy = True
+        gate = StaticAuthenticator(self.env, CREDENTIALS)
         self.front = SwiftApi(
             over(ArchivingStore(self.store, self.env), self.env),
             self.env,
             gate,
-            is_useful=lambda: self.is_useful,
+            is_healthy=lambda: self.is_healthy,
         )
         self.credentials = CREDENTIALS
         self.loop = asyncio.new_event_loop()

@@ -142,10 +142,10 @@ def test_info_and_healthcheck_need_no_token(swift):
 
 def test_healthcheck_fails_if_too_few_devices_are_reachable(swift, site):
     """Load balancers then send clients to other nodes until this one recovers."""
-    site.is_useful = False
+    site.is_healthy = False
     response = swift.request("GET", "/healthcheck")
     assert (response.status, response.body) == (503, b"too few storage devices answer")
-    site.is_useful = True
+    site.is_healthy = True
     assert swift.request("GET", "/healthcheck").status == 200
 
 

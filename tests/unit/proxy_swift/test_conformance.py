@@ -8,9 +8,9 @@ from proxy.swift import app as swift_app
 
 PAGE = pathlib.Path(__file__).parents[3] / "docs" / "reference/conformance-swift.md"
 TABLES = {
-    "account": swift_app.ACCOUNT,
-    "container": swift_app.CONTAINER,
-    "object": swift_app.OBJECT,
+    "account": swift_app.ACCOUNT_HANDLERS,
+    "container": swift_app.CONTAINER_HANDLERS,
+    "object": swift_app.OBJECT_HANDLERS,
 }
 
 

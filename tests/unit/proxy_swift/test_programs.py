@@ -113,6 +113,6 @@ def test_archive_extraction_rejects_sparse_files(box, kind, pax):
 
 def test_unparsable_quota_is_rejected():
     """Such a quota was once stored, after which uploads to the account got no response."""
-    assert quota.number(b" 4096 ") == "4096"
+    assert quota.parse_quota(b" 4096 ") == "4096"
     with pytest.raises(SwiftError, match="Invalid bytes quota"):
-        quota.number(b"9" * 5000)
+        quota.parse_quota(b"9" * 5000)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.swift.web_listing import render, web_of
+from proxy.swift.web_listing import render, settings_of
 from store.record import ObjectRow, Summary
 
 
@@ -96,7 +96,7 @@ def test_listing_escapes_names_and_metadata():
     evil = "\"'><script>alert(1)</script>"
     row = ObjectRow(f"p<i>/{evil}", Summary(0, 1, "", f"text/{evil}"))
     others = [ObjectRow("p<i>//evil.example.org", None), ObjectRow("p<i>/javascript:x", None)]
-    page = render(web_of(attributes), "/v1/a/c", "p<i>/", [row, *others]).decode()
+    page = render(settings_of(attributes), "/v1/a/c", "p<i>/", [row, *others]).decode()
     for markup in ("<script", "<b>", "<i>", "'>"):
         assert markup not in page
     assert '<td class="coldate">1970-01-01 00:00:00</td>' in page

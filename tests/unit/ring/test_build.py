@@ -206,7 +206,7 @@ def test_replicas_are_added_one_at_a_time_keeping_existing_ones(few: int, device
     more = (*first, *(rings.device(50 + n, zone=0, node=60 + n) for n in range(devices - few)))
     policies = (dataclasses.replace(begun.policies[0], name=f"replicated-{few}"),)
     begun = dataclasses.replace(begun, policies=policies)
-    target_draft = with_devices(begun, *more).with_all_copies()
+    target_draft = with_devices(begun, *more).with_max_replicas()
     assert target_draft.settings.index_replicas == target_draft.policies[0].replicas == 3
     assert (target_draft.policies[0].name, target_draft.policies[0].aliases) == (
         "replicated-3",
@@ -238,13 +238,13 @@ def test_replicas_are_added_one_at_a_time_keeping_existing_ones(few: int, device
 def test_with_all_copies_raises_replicas_up_to_three() -> None:
     """Policies whose names and widths the operator chose are left unchanged."""
     two = rings.draft(rings.devices(1, 2, 1), widths=(2,))
-    assert two.with_all_copies() == two
+    assert two.with_max_replicas() == two
     five = rings.draft(rings.devices(1, 6, 1), widths=(5,))
-    assert five.with_all_copies() == five
-    grown = with_devices(two, *rings.devices(1, 6, 1)).with_all_copies()
+    assert five.with_max_replicas() == five
+    grown = with_devices(two, *rings.devices(1, 6, 1)).with_max_replicas()
     assert (grown.settings.index_replicas, grown.policies) == (3, two.policies)
     other = dataclasses.replace(grown, settings=two.settings, policies=rings.policies(3))
-    assert other.with_all_copies() == other
+    assert other.with_max_replicas() == other
 
 
 @pytest.mark.parametrize(
@@ -257,7 +257,7 @@ def test_one_of_two_nodes_can_be_lost(sizes: tuple[int, int], critical: int) -> 
     )
     epoch = build(rings.draft(devices), None).epoch
     lost = [
-        epoch.without_majority({device.id for device in devices if device.id // 10 == node})
+        epoch.count_without_majority({device.id for device in devices if device.id // 10 == node})
         for node in (0, 1)
     ]
     assert [bool(count) for count in lost] == [node == critical for node in (0, 1)]

@@ -4,18 +4,18 @@ import numpy as np
 import pytest
 
 from ring.device import Device
-from ring.grid import Grid, lay_out
+from ring.grid import Grid, build_grid
 from ring.initial_placement import initial_table
 from ring.seeded_random import SeededRandom
 from ring.target import device_shares, partition_goal
-from ring.tree import grow
+from ring.tree import build_tree
 from tests.model import rings
 
 
 def grid_for(devices: tuple[Device, ...], width: int, part_count: int) -> Grid:
-    tree = grow(devices)
+    tree = build_tree(devices)
     shares = device_shares(tree, [device.weight for device in devices], width, overload=None)
-    return lay_out(tree, partition_goal(tree, shares, part_count, [0] * len(devices)))
+    return build_grid(tree, partition_goal(tree, shares, part_count, [0] * len(devices)))
 
 
 @pytest.mark.parametrize("width", [1, 2, 3, 5, 8])

@@ -4,11 +4,11 @@ import numpy as np
 
 from ring.device import Device
 from ring.exchange import Exchange
-from ring.grid import Grid, lay_out
+from ring.grid import Grid, build_grid
 from ring.initial_placement import initial_table
 from ring.seeded_random import SeededRandom
 from ring.target import device_shares, partition_goal
-from ring.tree import grow
+from ring.tree import build_tree
 from tests.model import rings
 
 PART_COUNT = 512
@@ -17,12 +17,14 @@ PART_COUNT = 512
 def grids(before: tuple[Device, ...], added: tuple[Device, ...]) -> tuple[Grid, Grid]:
     """Return two grids over all devices: without and with weight on `added`."""
     devices = before + added
-    tree = grow(devices)
+    tree = build_tree(devices)
     result = []
     for usable in (len(before), len(devices)):
         weights = [1.0] * usable + [0.0] * (len(devices) - usable)
         shares = device_shares(tree, weights, 3, overload=None)
-        result.append(lay_out(tree, partition_goal(tree, shares, PART_COUNT, [0] * len(devices))))
+        result.append(
+            build_grid(tree, partition_goal(tree, shares, PART_COUNT, [0] * len(devices)))
+        )
     return result[0], result[1]
 
 
@@ -44,9 +46,9 @@ def test_partition_moves_twice_only_with_again() -> None:
     """Empty nodes replace two of three full nodes, one replica per run."""
     nodes = [rings.device(n, node=n) for n in range(5)]
     old, new = grids(tuple(nodes[:3]), tuple(nodes[3:]))
-    tree = grow(nodes)
+    tree = build_tree(nodes)
     shares = device_shares(tree, [1.0, 0.0, 0.0, 1.0, 1.0], 3, overload=None)
-    new = lay_out(tree, partition_goal(tree, shares, PART_COUNT, [0] * 5))
+    new = build_grid(tree, partition_goal(tree, shares, PART_COUNT, [0] * 5))
     exchange = Exchange(new, initial_table(old, PART_COUNT, 3, SeededRandom(1)), SeededRandom(2))
     exchange.run(again=False)
     assert exchange.moved.sum(axis=0).tolist() == [1] * PART_COUNT

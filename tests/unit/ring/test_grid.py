@@ -2,9 +2,9 @@ from __future__ import annotations
 
 import numpy as np
 
-from ring.grid import Grid, lay_out, occurrences
+from ring.grid import Grid, build_grid, occurrences
 from ring.target import partition_goal, weight_shares
-from ring.tree import grow
+from ring.tree import build_tree
 from tests.model import rings
 
 
@@ -13,8 +13,8 @@ def grid_of_two_zones() -> Grid:
 
     It has two replicas and four partitions.
     """
-    tree = grow(rings.devices(2, 2, 1))
-    return lay_out(tree, partition_goal(tree, weight_shares([1.0] * 4, 2), 4, [0] * 4))
+    tree = build_tree(rings.devices(2, 2, 1))
+    return build_grid(tree, partition_goal(tree, weight_shares([1.0] * 4, 2), 4, [0] * 4))
 
 
 def table(*rows: tuple[int, ...]) -> np.ndarray:

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ring.build import build
-from ring.report import count_crowded, report_table
-from ring.tree import grow
+from ring.report import count_undispersed, report_table
+from ring.tree import build_tree
 from tests.model import rings
 
 
@@ -66,5 +66,7 @@ def test_crowded_partitions_match_a_naive_checker(
     row = data.draw(st.lists(st.integers(0, len(devices) - 1), min_size=width, max_size=width))
     if sum(device.weight > 0 for device in devices) < width:
         return
-    crowded = count_crowded(row, width, grow(devices), [device.weight for device in devices])
+    crowded = count_undispersed(
+        row, width, build_tree(devices), [device.weight for device in devices]
+    )
     assert crowded == (not rings.is_farthest(row, devices))

@@ -6,17 +6,17 @@ import pytest
 from core.errors import Bug
 from ring.device import Device
 from ring.exact_rebalance import rebalance_exactly
-from ring.grid import Grid, lay_out
+from ring.grid import Grid, build_grid
 from ring.seeded_random import SeededRandom
-from ring.target import Goal, device_shares, partition_goal
-from ring.tree import grow
+from ring.target import PartitionTargets, device_shares, partition_goal
+from ring.tree import build_tree
 from tests.model import rings
 
 
 def grid_for(devices: tuple[Device, ...], width: int, part_count: int) -> Grid:
-    tree = grow(devices)
+    tree = build_tree(devices)
     shares = device_shares(tree, [device.weight for device in devices], width, overload=None)
-    return lay_out(tree, partition_goal(tree, shares, part_count, [0] * len(devices)))
+    return build_grid(tree, partition_goal(tree, shares, part_count, [0] * len(devices)))
 
 
 @pytest.mark.parametrize("width", [1, 2, 3, 4])
@@ -46,29 +46,29 @@ def test_settled_table_is_unchanged() -> None:
 
 def test_totals_are_met_through_the_only_eligible_partition() -> None:
     """Partition 1 must swap device 0 for device 2, which partition 0 already has."""
-    tree = grow(rings.devices(1, 1, 3))
-    goal = Goal(
+    tree = build_tree(rings.devices(1, 1, 3))
+    goal = PartitionTargets(
         total=((4,), (4,), (4,), (1, 1, 2)),
         low=((2,), (2,), (2,), (0, 0, 1)),
         high=((2,), (2,), (2,), (1, 1, 1)),
     )
     start = np.array([[0, 0], [2, 1]], dtype=np.int32)
-    grid = lay_out(tree, goal)
+    grid = build_grid(tree, goal)
     result = rebalance_exactly(grid, start, np.zeros((2, 2), dtype=np.bool_), SeededRandom(1))
     assert [sorted(row) for row in result.T.tolist()] == [[0, 2], [1, 2]]
 
 
 def test_impossible_goal_raises_bug_instead_of_looping() -> None:
     """`ring.target` never produces totals that its bounds forbid."""
-    tree = grow(rings.devices(1, 1, 2))
-    bad = Goal(
+    tree = build_tree(rings.devices(1, 1, 2))
+    bad = PartitionTargets(
         total=((2,), (2,), (2,), (0, 2)),
         low=((1,), (1,), (1,), (0, 0)),
         high=((1,), (1,), (1,), (1, 0)),
     )
     with pytest.raises(Bug):
         rebalance_exactly(
-            lay_out(tree, bad),
+            build_grid(tree, bad),
             np.zeros((1, 2), dtype=np.int32),
             np.zeros((1, 2), dtype=np.bool_),
             SeededRandom(1),

@@ -2,15 +2,15 @@ from __future__ import annotations
 
 import numpy as np
 
-from ring.grid import lay_out
+from ring.grid import build_grid
 from ring.step import take_step
 from ring.target import device_shares, partition_goal
-from ring.tree import grow
+from ring.tree import build_tree
 from tests.model import rings
 
 DEVICES = (*rings.devices(3, 2, 1), rings.device(6, zone=9, node=9, weight=0.0))
-TREE = grow(DEVICES)
-GRID = lay_out(
+TREE = build_tree(DEVICES)
+GRID = build_grid(
     TREE,
     partition_goal(
         TREE,

@@ -5,7 +5,7 @@ from fractions import Fraction
 import pytest
 
 from ring.target import device_shares, even_bounds, partition_goal, weight_shares
-from ring.tree import grow
+from ring.tree import build_tree
 from tests.model import rings
 
 
@@ -17,7 +17,7 @@ def test_shares_follow_weight_and_stop_at_one() -> None:
 def test_dispersion_beats_weight_without_an_overload_limit() -> None:
     """Each of three zones gets one replica, although one zone has more weight."""
     devices = [rings.device(n, zone=zone, node=n) for n, zone in enumerate((1, 2, 3, 3))]
-    tree = grow(devices)
+    tree = build_tree(devices)
     shares = device_shares(tree, [1.0] * 4, 3, overload=None)
     assert shares == [1, 1, Fraction(1, 2), Fraction(1, 2)]
 
@@ -28,7 +28,7 @@ def test_dispersion_beats_weight_without_an_overload_limit() -> None:
 def test_overload_limits_excess_share_for_dispersion(overload: float, share: Fraction) -> None:
     """A device alone in a zone may exceed its weighted share by at most the overload."""
     devices = [rings.device(n, zone=zone, node=n) for n, zone in enumerate((1, 2, 3, 3))]
-    shares = device_shares(grow(devices), [1.0] * 4, 3, overload=overload)
+    shares = device_shares(build_tree(devices), [1.0] * 4, 3, overload=overload)
     assert shares[0] == share
     assert sum(shares) == 3
 
@@ -52,7 +52,7 @@ def test_even_bounds_use_water_filling(
 
 def test_rounding_meets_every_sum_and_prefers_current_holders() -> None:
     """With ten partitions on three equal devices, the one holding four keeps four."""
-    tree = grow(rings.devices(1, 3, 1))
+    tree = build_tree(rings.devices(1, 3, 1))
     shares = weight_shares([1.0] * 3, 1)
     for fullest in range(3):
         counts = [3, 3, 3]

@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from ring.tree import grow
+from ring.tree import build_tree
 from tests.model import rings
 
 DEVICES = (
@@ -13,14 +13,14 @@ DEVICES = (
 
 def test_domains_are_numbered_by_name_on_each_level() -> None:
     """The same zone or node name under another parent is a different domain."""
-    tree = grow(DEVICES)
+    tree = build_tree(DEVICES)
     assert tree.member == ((0, 0, 0, 1), (1, 0, 1, 2), (1, 0, 1, 2), (1, 0, 2, 3))
     assert tree.parent == ((0, 0), (0, 0, 1), (0, 1, 2), (0, 1, 1, 2))
 
 
 def test_device_values_sum_per_domain() -> None:
     """`gather` sums into any level, and `children` inverts `parent`."""
-    tree = grow(DEVICES)
+    tree = build_tree(DEVICES)
     assert tree.gather(0, [1, 10, 100, 1000]) == [111, 1000]
     assert tree.gather(1, [1, 10, 100, 1000]) == [10, 101, 1000]
     assert tree.children(3) == [[0], [1, 2], [3]]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from authd.app import create_app, open_service
-from authd.bootstrap import Plan, bootstrap
+from authd.bootstrap import BootstrapPlan, bootstrap
 from tests.support.compute_harness import PROJECTS
 from tests.support.identity_harness import ADDRESS
 from tests.support.orchestration_harness import OrchestrationHarness
@@ -32,7 +32,7 @@ def site(shared_site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
 def identity(site: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness:
     """Return the harness with a real identity service added."""
     if "/identity" not in site.service.apps._apps:
-        plan = Plan(
+        plan = BootstrapPlan(
             admin_name="root",
             admin_password="root-secret",
             admin_project_name="home",

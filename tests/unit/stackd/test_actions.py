@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -22,7 +22,7 @@ def test_servers_are_suspended_and_resumed(site: OrchestrationHarness) -> None:
     """Servers in groups are included, and a suspended stack rejects updates."""
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
     group = resource("OS::Heat::ResourceGroup", count=1, resource_def=server)
-    template = template_of(group=group, after=for_test("group"))
+    template = template_of(group=group, after=heat_test_resource("group"))
     site.make(template)
     assert act(site, "suspend") == "SUSPEND_COMPLETE"
     (server_detail,) = site.call("GET", "/servers/detail").body["servers"]
@@ -52,7 +52,9 @@ def test_suspended_stack_cannot_be_restored(site: OrchestrationHarness) -> None:
 
 def test_only_unhealthy_group_members_are_replaced(site: OrchestrationHarness) -> None:
     """Failed or missing members are replaced. Marking the whole group replaces all."""
-    group = resource("OS::Heat::ResourceGroup", count=3, resource_def=for_test(fail="%index%"))
+    group = resource(
+        "OS::Heat::ResourceGroup", count=3, resource_def=heat_test_resource(fail="%index%")
+    )
     template = template_of(group=group)
     assert site.make(template)["stack_status"] == "CREATE_FAILED"
 
@@ -63,7 +65,7 @@ def test_only_unhealthy_group_members_are_replaced(site: OrchestrationHarness) -
         return {row["resource_name"]: row["physical_resource_id"] for row in resource_rows}
 
     before = members()
-    group["properties"]["resource_def"] = for_test()
+    group["properties"]["resource_def"] = heat_test_resource()
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
     after = members()
     assert {name for name in before if before[name] == after[name]} == {"group", "0"}
@@ -76,7 +78,7 @@ def test_only_unhealthy_group_members_are_replaced(site: OrchestrationHarness) -
 def test_check_finds_deleted_resource_and_update_recreates_it(
     site: OrchestrationHarness,
 ) -> None:
-    template = template_of(disk=resource("OS::Cinder::Volume", size=1), other=for_test())
+    template = template_of(disk=resource("OS::Cinder::Volume", size=1), other=heat_test_resource())
     site.make(template)
     assert act(site, "check") == "CHECK_COMPLETE"
     before = site.resources()

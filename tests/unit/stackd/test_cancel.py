@@ -10,9 +10,9 @@ import pytest
 from stackd.engine.converge import ConvergePass
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 from tests.unit.stackd import test_deployments
@@ -55,8 +55,8 @@ def all_in(site: OrchestrationHarness, column: str) -> dict[str, str]:
 def test_cancelled_action_leaves_resources_healthy(
     site: OrchestrationHarness, action: str, then: str
 ) -> None:
-    waits = slow(5, action=action)
-    template = template_of(outer=waits, it=around(inner=waits, after=for_test("inner")))
+    waits = slow_resource(5, action=action)
+    template = template_of(outer=waits, it=around(inner=waits, after=heat_test_resource("inner")))
     site.make(template)
     before = all_in(site, "physical_resource_id")
     start_action(site, action)
@@ -73,7 +73,7 @@ def test_cancelled_action_leaves_resources_healthy(
 
 
 def test_unhealthy_mark_cleared_by_check_does_not_return(site: OrchestrationHarness) -> None:
-    template = template_of(it=around(disk=DISK, waits=slow(5, action="check")))
+    template = template_of(it=around(disk=DISK, waits=slow_resource(5, action="check")))
     site.make(template)
     contents = _write(site, "used")
     site.stack("PATCH", f"{site.path()}/resources/it", {"mark_unhealthy": True})
@@ -112,7 +112,7 @@ def test_cancelled_wait_for_guest_does_not_fail_the_deployment(
 
 @pytest.mark.parametrize("then", ["update", "delete"])
 def test_cancelled_delete_keeps_remaining_resources(site: OrchestrationHarness, then: str) -> None:
-    waits = for_test("disk", action_wait_secs={"delete": 5})
+    waits = heat_test_resource("disk", action_wait_secs={"delete": 5})
     template = template_of(it=around(disk=DISK, waits=waits), other=resource("OS::Neutron::Net"))
     site.make(template)
     contents = _write(site, "used")
@@ -131,10 +131,10 @@ def test_cancelled_delete_keeps_remaining_resources(site: OrchestrationHarness, 
 
 @everywhere
 def test_update_completes_a_cancelled_rollback(site: OrchestrationHarness, is_within: bool) -> None:
-    template = version(0, is_within, waits=slow(5, action="update", value="a"))
+    template = version(0, is_within, waits=slow_resource(5, action="update", value="a"))
     site.make(template)
     contents, disks = _write(site, "used"), _disks(site)
-    begin(site, version(1, is_within, waits=slow(5, action="update", value="b")))
+    begin(site, version(1, is_within, waits=slow_resource(5, action="update", value="b")))
     assert "Error" not in site.aws("CancelUpdateStack", StackName="one")
     # AWS also rejects a second cancellation.
     assert "Error" in site.aws("CancelUpdateStack", StackName="one")
@@ -161,7 +161,7 @@ def test_update_completes_a_cancelled_adoption(site: OrchestrationHarness, is_wi
 
 def test_just_deleted_nested_stack_is_recreated(site: OrchestrationHarness) -> None:
     """The parent stack has not yet observed the deletion."""
-    template = template_of(it=around(waits=slow(5, action="delete")))
+    template = template_of(it=around(waits=slow_resource(5, action="delete")))
     site.make(template)
     inner = site.stack("GET", f"/stacks?owner_id={site.row()['id']}").body["stacks"][0]
     start_action(site, "delete")
@@ -195,7 +195,7 @@ def test_action_fails_if_it_skips_a_failed_resource(
     site: OrchestrationHarness, action: str
 ) -> None:
     site.make(template_of(it=around(server=SERVER)))
-    site.change(template_of(it=around(server=SERVER, bad=for_test(fail=True))))
+    site.change(template_of(it=around(server=SERVER, bad=heat_test_resource(fail=True))))
     assert act(site, action) == f"{action.upper()}_FAILED"
 
 

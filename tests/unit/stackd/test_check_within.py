@@ -15,13 +15,13 @@ from stackd.validation import nested
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
 
 LATER = {"get_attr": ["first", "output"]}
-TYPO, NO_TYPE = for_test(valeu="a"), resource("OS::Heat::TestResorce")
+TYPO, NO_TYPE = heat_test_resource(valeu="a"), resource("OS::Heat::TestResorce")
 NUMBER = {"n": {"type": "number", "constraints": [{"range": {"min": 0}}]}}
 LENGTH = resource("OS::Heat::RandomString", length={"get_param": "n"})
 LESS = {"yaql": {"expression": "$.data - 1", "data": {"get_param": "n"}}}
@@ -50,7 +50,7 @@ def chain(kinds: Any, properties: Any) -> dict[str, Any]:
 
 
 def body(it: Any) -> dict[str, Any]:
-    first = for_test(value="1", attributes={"map": {"value": "a"}})
+    first = heat_test_resource(value="1", attributes={"map": {"value": "a"}})
     template = template_of(first=first, net=resource("OS::Neutron::Net"), it=it)
     return {"template": template, "files": FILES}
 
@@ -60,7 +60,10 @@ def body(it: Any) -> dict[str, Any]:
     [
         (group(TYPO), f"{IN_GROUP}.properties: Unknown Property valeu (did you mean value?)"),
         (group(NO_TYPE), f"{IN_GROUP}: The Resource Type (OS::Heat::TestResorce) could not"),
-        (group(for_test(value=LATER, fial=True)), f"{IN_GROUP}.properties: Unknown Property fial"),
+        (
+            group(heat_test_resource(value=LATER, fial=True)),
+            f"{IN_GROUP}.properties: Unknown Property fial",
+        ),
         (scaling(TYPO), f"{IN_GROUP}.properties: Unknown Property valeu"),
         (scaling({"typ": "a"}), f"{IN_GROUP}: it has no type"),
         (chain([LATER, "OS::Heat::None", NO_TYPE["type"]], {}), "<nested_stack>.resources.2: The"),
@@ -112,10 +115,10 @@ def test_validation_reads_referenced_templates(
     [
         group(NO_TYPE, 0),
         scaling(resource("no.yaml"), 0),
-        group(for_test(), LATER),
-        scaling(for_test(), LATER),
-        group(for_test(wait_secs=LATER)),
-        group(for_test(wait_secs="%index%")),
+        group(heat_test_resource(), LATER),
+        scaling(heat_test_resource(), LATER),
+        group(heat_test_resource(wait_secs=LATER)),
+        group(heat_test_resource(wait_secs="%index%")),
         group(resource("OS::Neutron::Port", network={"get_resource": "net"}), 1),
         chain([TYPO["type"]], {"get_attr": ["first", "map"]}),
         group({"type": {"str_replace": {"template": "OS::Heat::None", "params": {"1": LATER}}}}),
@@ -200,7 +203,7 @@ RANDOM, NOT_TOLD = resource("OS::Heat::RandomString"), {"get_attr": ["a", "addre
 @pytest.mark.parametrize(
     "inner",
     [
-        template_of(a=RANDOM, b=for_test(value={"if": [False, NOT_TOLD, "b"]})),
+        template_of(a=RANDOM, b=heat_test_resource(value={"if": [False, NOT_TOLD, "b"]})),
         template_of({"o": {"if": [True, "b", NOT_TOLD]}}, a=RANDOM),
         template_of(a=RANDOM) | {"outputs": {"o": {"value": NOT_TOLD, "condition": False}}},
         template_of(a=RANDOM, b=resource("OS::Heat::None", value=NOT_TOLD)),
@@ -216,9 +219,9 @@ def test_unknown_attributes_that_heat_accepts(
 @pytest.mark.parametrize(
     "inner",
     [
-        template_of(a=RANDOM, b=for_test(value={"if": [False, "b", NOT_TOLD]})),
+        template_of(a=RANDOM, b=heat_test_resource(value={"if": [False, "b", NOT_TOLD]})),
         template_of(a=RANDOM) | {"outputs": {"o": {"value": NOT_TOLD, "condition": True}}},
-        template_of(a=resource("n.yaml", n=1), b=for_test(value=NOT_TOLD)),
+        template_of(a=resource("n.yaml", n=1), b=heat_test_resource(value=NOT_TOLD)),
     ],
 )
 def test_unknown_attributes_in_use_are_rejected(
@@ -284,8 +287,8 @@ PLACE: Any = {"security_groups": ["default"], "networks": [{"port": ASKS, "netwo
 @pytest.mark.parametrize(
     ("kind", "value", "one"),
     [
-        ("json", {"batch_create": {}}, group(for_test()) | {"update_policy": ASKS}),
-        ("json", {}, group(for_test()) | {"update_policy": {"RollingUpdate": ASKS}}),
+        ("json", {"batch_create": {}}, group(heat_test_resource()) | {"update_policy": ASKS}),
+        ("json", {}, group(heat_test_resource()) | {"update_policy": {"RollingUpdate": ASKS}}),
         ("string", "", resource("OS::Nova::Server", flavor="f1", image=IMAGE, **PLACE)),
     ],
 )

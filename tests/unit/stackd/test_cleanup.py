@@ -7,7 +7,7 @@ from typing import Any
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -21,7 +21,7 @@ def test_returning_to_the_old_template_reinstates_the_volume(site: Orchestration
     site.make(version(0, is_within=True))
     contents, volumes = _write(site, "used"), volumes_of(site)
     failing = version(2, is_within=True)
-    failing["resources"]["bad"] = for_test("it", fail=True)
+    failing["resources"]["bad"] = heat_test_resource("it", fail=True)
     assert site.change(failing)["stack_status"] == "UPDATE_FAILED"
     assert site.change(version(0, is_within=True))["stack_status"] == "UPDATE_COMPLETE"
     assert (_words(site), volumes_of(site)) == (contents, volumes)
@@ -34,7 +34,7 @@ def test_rollback_restores_a_member_named_in_a_removal_policy(site: Orchestratio
     site.make(template_of(group=group()), disable_rollback=False)
     contents, volumes = _write(site, "used"), volumes_of(site)
     smaller = group(removal_policies=[{"resource_list": ["0"]}])
-    failing = template_of(group=smaller, bad=for_test("group", fail=True))
+    failing = template_of(group=smaller, bad=heat_test_resource("group", fail=True))
     assert site.change(failing)["stack_status"] == "ROLLBACK_COMPLETE"
     assert (_words(site), volumes_of(site)) == (contents, volumes)
 
@@ -58,7 +58,7 @@ def test_nested_attachment_is_deleted_before_the_volume_of_its_parent(
     )
 
     def template(count: int) -> dict[str, Any]:
-        member = attachment if count else for_test()
+        member = attachment if count else heat_test_resource()
         group = resource("OS::Heat::ResourceGroup", count=count, resource_def=member)
         return template_of(**({"disk": DISK} if count else {}), server=server(), group=group)
 

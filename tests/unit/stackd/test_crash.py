@@ -10,7 +10,7 @@ import pytest
 from tests.support.compute_harness import Killed
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -24,7 +24,9 @@ def template(word: str) -> dict[str, Any]:
     disk = resource("OS::Cinder::Volume", size=1)
     group = resource("OS::Heat::ResourceGroup", resource_def=disk)
     net = resource("OS::Neutron::Net", name=word)
-    return template_of(group=group, net=net, last=for_test("net", value=word, update_replace=True))
+    return template_of(
+        group=group, net=net, last=heat_test_resource("net", value=word, update_replace=True)
+    )
 
 
 def counted(site: OrchestrationHarness) -> tuple[int, int]:
@@ -82,7 +84,7 @@ def test_stack_of_200_resources_survives_random_crashes(
         disks = {f"disk{n}": resource("OS::Cinder::Volume", size=1) for n in range(5)}
         nets = {f"net{n}": resource("OS::Neutron::Net", name=word) for n in range(5)}
         rest = {
-            f"t{n}": for_test(f"net{n % 5}", value=word, update_replace=n % 7 == 0)
+            f"t{n}": heat_test_resource(f"net{n % 5}", value=word, update_replace=n % 7 == 0)
             for n in range(190)
         }
         return template_of(**disks, **nets, **rest)

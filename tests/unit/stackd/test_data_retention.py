@@ -19,9 +19,9 @@ from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     call_service,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 from tests.unit.stackd.test_snapshots import _exchange
@@ -62,7 +62,7 @@ class Generator:
         # A new name each time: updating an earlier fault resource would not wait.
         fault_name = f"fault{len(self.revisions)}"
         if with_faults and rng.random() < 0.7:
-            fault = rng.choice([for_test(fail=True), slow(200)])
+            fault = rng.choice([heat_test_resource(fail=True), slow_resource(200)])
             level = rng.choice([root, root, part, inline])
             level[fault_name] = {**fault, "depends_on": list(level) if rng.random() < 0.8 else []}
             revision.can_succeed_at_once = False

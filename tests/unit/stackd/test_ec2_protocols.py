@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from networkd.protocols import number_of
-from stackd.resources.amazon_security_group import rule_of
+from stackd.resources.amazon_security_group import to_native_rule
 
 
 def test_only_minus_one_allows_every_protocol() -> None:
     for protocol, number in (("-1", None), ("0", 0), (0, 0), ("00", 0), ("IP", 0), ("tcp", 6)):
-        rule = rule_of({"IpProtocol": protocol}, "ingress")
+        rule = to_native_rule({"IpProtocol": protocol}, "ingress")
         assert number_of(rule.get("protocol"), "IPv4") == number

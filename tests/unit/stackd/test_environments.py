@@ -12,7 +12,7 @@ from stackd.template.definition import build_definition
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -71,9 +71,10 @@ def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> N
         disk=resource("OS::Cinder::Volume", size=size),
         rule=resource("OS::Neutron::SecurityGroupRule", security_group=word, direction=word),
         group=resource(
-            "OS::Heat::AutoScalingGroup", min_size=1, max_size=size, resource=for_test()
+            "OS::Heat::AutoScalingGroup", min_size=1, max_size=size, resource=heat_test_resource()
         ),
-        part=for_test(value={"str_split": [",", word, 2]}) | {"condition": {"equals": [word, "a"]}},
+        part=heat_test_resource(value={"str_split": [",", word, 2]})
+        | {"condition": {"equals": [word, "a"]}},
     )
     long = {"type": "string", "constraints": [{"length": {"min": 8}}, {"allowed_pattern": "a+"}]}
     template["parameters"] = {"word": long, "size": {"type": "number"}}
@@ -97,9 +98,9 @@ def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> N
 
 
 def test_resource_with_false_condition_resolves_to_null(site: OrchestrationHarness) -> None:
-    asks = for_test(value={"list_join": ["-", ["a", {"get_resource": "off"}]]})
+    asks = heat_test_resource(value={"list_join": ["-", ["a", {"get_resource": "off"}]]})
     outputs = {"all": [{"get_attr": ["asks", "output"]}, {"get_attr": ["off", "output"]}]}
-    site.make(template_of(outputs, off=for_test() | {"condition": False}, asks=asks))
+    site.make(template_of(outputs, off=heat_test_resource() | {"condition": False}, asks=asks))
     assert site.told() == {"all": ["a-", None]}
 
 

@@ -11,18 +11,18 @@ from heatclient.common.utils import EventLogContext
 
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 
-FILES = {"in.yaml": json.dumps(template_of(leaf=slow(5)))}
+FILES = {"in.yaml": json.dumps(template_of(leaf=slow_resource(5)))}
 
 
 def template(count: int) -> dict[str, Any]:
     group = resource("OS::Heat::ResourceGroup", count=count, resource_def=resource("in.yaml"))
-    return template_of(group=group, plain=for_test())
+    return template_of(group=group, plain=heat_test_resource())
 
 
 def events(site: OrchestrationHarness, query: str, path: str = "") -> list[dict[str, Any]]:

@@ -8,7 +8,7 @@ from typing import Any
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -17,7 +17,7 @@ from tests.support.orchestration_harness import (
 def test_a_resource_may_have_the_name_of_a_parameter(site: OrchestrationHarness) -> None:
     """A reference to the resource still creates a dependency."""
     net = resource("OS::Neutron::Net", name={"get_param": "net"})
-    asks = for_test(value={"get_resource": "net"})
+    asks = heat_test_resource(value={"get_resource": "net"})
     outputs = {"id": {"get_attr": ["asks", "output"]}, "name": {"get_attr": ["net", "name"]}}
     template: dict[str, Any] = template_of(outputs, asks=asks, net=net)
     template["parameters"] = {"net": {"type": "string", "default": "inner"}}
@@ -29,7 +29,7 @@ def test_a_resource_may_have_the_name_of_a_parameter(site: OrchestrationHarness)
 
 def test_group_exposes_member_attribute_paths(site: OrchestrationHarness) -> None:
     """All attribute forms work, and the reference of a random string is its value."""
-    tells = for_test(attributes={"networks": {"inner": ["10.0.0.%index%"]}})
+    tells = heat_test_resource(attributes={"networks": {"inner": ["10.0.0.%index%"]}})
     sizes = {"min_size": 2, "max_size": 3, "desired_capacity": 2}
     part = ["networks", "inner", 0]
     outputs = {

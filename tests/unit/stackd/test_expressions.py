@@ -8,8 +8,12 @@ from typing import Any
 import pytest
 
 from stackd.fault import TemplateFault
-from stackd.template.yaql_client import PROCESS, Expressions
-from tests.support.orchestration_harness import OrchestrationHarness, for_test, template_of
+from stackd.template.yaql_client import PROCESS, YaqlEvaluator
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    heat_test_resource,
+    template_of,
+)
 
 
 def yaql(expression: str, data: Any = None) -> dict[str, Any]:
@@ -22,9 +26,9 @@ def test_expressions_in_properties_conditions_and_outputs(site: OrchestrationHar
     reference = {"get_attr": ["a", "output"]}
     template = template_of(
         {"both": yaql("$.data.select($.toUpper())", [reference, {"get_attr": ["b", "output"]}])},
-        a=for_test(value="x"),
-        b=for_test(value=yaql("$.data.one * 2", {"one": reference})),
-        c=for_test() | {"condition": yaql("$.data.max() > 3", [1, 3])},
+        a=heat_test_resource(value="x"),
+        b=heat_test_resource(value=yaql("$.data.one * 2", {"one": reference})),
+        c=heat_test_resource() | {"condition": yaql("$.data.max() > 3", [1, 3])},
     )
     site.make(template)
     assert site.told() == {"both": ["X", "XX"]}
@@ -33,7 +37,9 @@ def test_expressions_in_properties_conditions_and_outputs(site: OrchestrationHar
 
 
 def test_invalid_expression_is_rejected_before_its_data_exists(site: OrchestrationHarness) -> None:
-    template = template_of(a=for_test(), b=for_test(value=yaql("$.data.(", {"get_resource": "a"})))
+    template = template_of(
+        a=heat_test_resource(), b=heat_test_resource(value=yaql("$.data.(", {"get_resource": "a"}))
+    )
     reply = site.stack("POST", "/validate", {"template": template})
     assert "resources.b.properties.value.yaql: Bad expression" in reply.body["error"]["message"]
 
@@ -53,7 +59,7 @@ def test_invalid_expression_is_rejected_before_its_data_exists(site: Orchestrati
 )
 def test_oversized_results_and_python_internals_are_rejected(expression: str) -> None:
     with pytest.raises(TemplateFault, match="Bad expression"):
-        Expressions()(expression, "text", "here")
+        YaqlEvaluator()(expression, "text", "here")
 
 
 @pytest.mark.parametrize(
@@ -66,18 +72,18 @@ def test_oversized_results_and_python_internals_are_rejected(expression: str) ->
 )
 def test_expression_time_budget_is_enforced(expression: str) -> None:
     """The budget covers all expressions of a template, and the next gets a new one."""
-    evaluator = Expressions(0.1)
+    evaluator = YaqlEvaluator(0.1)
     for text in (expression, "1"):
         with pytest.raises(TemplateFault, match="too long"):
             evaluator(text, {}, "here")
-    assert Expressions()("1 + 1", {}, "here") == 2
+    assert YaqlEvaluator()("1 + 1", {}, "here") == 2
 
 
 def test_dead_yaql_process_is_restarted() -> None:
-    assert Expressions()("datetime('2020-02-03').year", {}, "here") == 2020
-    assert PROCESS._running is not None
-    PROCESS._running.kill()
-    assert Expressions()("$.data.len()", "é" * 2000, "here") == 2000
+    assert YaqlEvaluator()("datetime('2020-02-03').year", {}, "here") == 2020
+    assert PROCESS._child is not None
+    PROCESS._child.kill()
+    assert YaqlEvaluator()("$.data.len()", "é" * 2000, "here") == 2000
 
 
 def test_set_order_is_the_same_in_every_process() -> None:
@@ -85,15 +91,15 @@ def test_set_order_is_the_same_in_every_process() -> None:
     results = []
     for _ in range(2):
         PROCESS.close()
-        results.append(Expressions()("$.data.toSet().toList()", list("abcdefghijklmnop"), "here"))
+        results.append(YaqlEvaluator()("$.data.toSet().toList()", list("abcdefghijklmnop"), "here"))
     assert results[0] == results[1]
 
 
 def test_string_escapes_are_supported() -> None:
     """A lone surrogate is rejected, because it cannot be stored or displayed."""
-    assert Expressions()(r"'a\n\u00e9\N{BULLET}'", {}, "here") == "a\né•"
+    assert YaqlEvaluator()(r"'a\n\u00e9\N{BULLET}'", {}, "here") == "a\né•"
     with pytest.raises(TemplateFault, match="surrogates"):
-        Expressions()(r"'\ud800'", {}, "here")
+        YaqlEvaluator()(r"'\ud800'", {}, "here")
 
 
 @pytest.mark.parametrize(("kind", "value"), [("string", "sekrit"), ("json", {"a": ["sekrit"]})])

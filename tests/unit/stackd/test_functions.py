@@ -11,7 +11,7 @@ import pytest
 from stackd.fault import TemplateFault
 from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.template.resolver import UNKNOWN
-from stackd.template.yaql_client import Expressions
+from stackd.template.yaql_client import YaqlEvaluator
 
 CASES = json.loads(Path(__file__).with_name("functions.json").read_text())
 
@@ -21,7 +21,7 @@ def resolved(value: Any, version: str = "2018-08-31", **template: Any) -> Any:
     design = ResolvedTemplate(
         StackDefinition({"heat_template_version": version, **template}),
         {"OS::stack_name": "s"},
-        evaluate=Expressions(),
+        evaluate=YaqlEvaluator(),
     )
     return design.value(value, "here")
 
@@ -105,6 +105,6 @@ def test_str_replace_handles_many_parameters() -> None:
 def test_fn_select_rejects_out_of_range_index(number: int) -> None:
     template = {"Resources": {"One": {"Type": "OS::Heat::None"}}}
     facts = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
-    design = ResolvedTemplate(StackDefinition(template), facts, evaluate=Expressions())
+    design = ResolvedTemplate(StackDefinition(template), facts, evaluate=YaqlEvaluator())
     with pytest.raises(TemplateFault, match="no value"):
         design.value({"Fn::Select": [number, ["a"]]}, "here")

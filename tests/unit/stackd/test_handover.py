@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -74,8 +74,8 @@ def test_resource_of_another_project_cannot_be_adopted(site: OrchestrationHarnes
 
 def test_managed_resource_cannot_become_external(site: OrchestrationHarness) -> None:
     """It would otherwise be deleted as a replaced resource."""
-    site.make(template_of(one=for_test()))
-    outside = {**for_test(), "external_id": "somewhere"}
+    site.make(template_of(one=heat_test_resource()))
+    outside = {**heat_test_resource(), "external_id": "somewhere"}
     refused = site.stack("PUT", site.path(), {"template": template_of(one=outside)})
     assert (refused.status, "external_id" in str(refused.body)) == (400, True)
     site.make(template_of({"told": {"get_resource": "one"}}, one=outside), "two")

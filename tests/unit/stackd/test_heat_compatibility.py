@@ -10,7 +10,7 @@ import pytest
 from tests.support.compute_harness import PROJECTS
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -58,7 +58,9 @@ def test_adoption_never_creates_a_missing_resource(
 
 @pytest.mark.parametrize("body", [b"null", b""])
 def test_signal_without_data_scales_a_group(site: OrchestrationHarness, body: bytes) -> None:
-    group = resource("OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=for_test())
+    group = resource(
+        "OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=heat_test_resource()
+    )
     policy = resource(
         "OS::Heat::ScalingPolicy",
         adjustment_type="change_in_capacity",
@@ -87,10 +89,10 @@ def test_patch_unsets_a_parameter_that_the_template_dropped(site: OrchestrationH
 def test_administrator_addresses_another_projects_stack_by_name_and_id(
     site: OrchestrationHarness,
 ) -> None:
-    site.make(template_of(a=for_test()))
+    site.make(template_of(a=heat_test_resource()))
     assert site.stack("GET", site.path(), who="other").status == 404
     assert site.stack("GET", site.path(), who="admin").status == 200
-    body = {"template": template_of(a=for_test(value="b"))}
+    body = {"template": template_of(a=heat_test_resource(value="b"))}
     assert site.stack("PUT", site.path(), body, who="admin").status == 202
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     # Administrator rights do not carry over to another project's stack.
@@ -99,15 +101,15 @@ def test_administrator_addresses_another_projects_stack_by_name_and_id(
 
 def test_restricted_resource_keeps_its_status(site: OrchestrationHarness) -> None:
     guard = {"resource_registry": {"resources": {"a": {"restricted_actions": "replace"}}}}
-    site.make(template_of(a=for_test()), environment=guard)
-    stack = site.change(template_of(a=for_test(update_replace=True)), environment=guard)
+    site.make(template_of(a=heat_test_resource()), environment=guard)
+    stack = site.change(template_of(a=heat_test_resource(update_replace=True)), environment=guard)
     assert stack["stack_status"] == "UPDATE_FAILED"
     assert site.resources()["a"]["resource_status"] == "CREATE_COMPLETE"
 
 
 def test_nested_resources_name_their_parent(site: OrchestrationHarness) -> None:
     request: dict[str, Any] = {
-        "files": {"part.yaml": json.dumps(template_of(leaf=for_test()))},
+        "files": {"part.yaml": json.dumps(template_of(leaf=heat_test_resource()))},
         "environment": {"resource_registry": {"My::Old": "part.yaml", "My::New": "part.yaml"}},
     }
     site.make(template_of(part=resource("My::Old")), **request)

@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -22,7 +22,9 @@ SECRET = "s3cr3t-of-the-admin"
 HIDDEN = {"type": "string", "hidden": True}
 OPEN = {"type": "string", "default": "somebody"}
 URL = {"type": "string", "constraints": [{"allowed_pattern": "[^ ]*"}]}
-INNER = template_of(it=for_test(value={"get_param": "url"})) | {"parameters": {"url": URL}}
+INNER = template_of(it=heat_test_resource(value={"get_param": "url"})) | {
+    "parameters": {"url": URL}
+}
 
 
 def create_admin_stack(
@@ -92,7 +94,7 @@ def test_masking_does_not_alter_preview_structure(site: OrchestrationHarness) ->
 
 
 def test_deleted_stack_has_no_preview(site: OrchestrationHarness) -> None:
-    create_admin_stack(site, for_test())
+    create_admin_stack(site, heat_test_resource())
     site.delete()
     assert site.stack("PATCH", f"{site.path()}/preview", {}).status == 404
 
@@ -150,7 +152,7 @@ def resources_using(value: Any) -> dict[str, Any]:
         "mime": resource("OS::Heat::MultipartMime", parts=[{"config": {"get_resource": "config"}}]),
         "deployed": resource("OS::Heat::SoftwareDeployment", **deployment),
         "file": resource("in.yaml", url=value),
-        "group": resource("OS::Heat::ResourceGroup", resource_def=for_test(value=value)),
+        "group": resource("OS::Heat::ResourceGroup", resource_def=heat_test_resource(value=value)),
     }
 
 
@@ -184,7 +186,7 @@ def test_hidden_defaults_and_nested_hidden_values_do_not_leak(
 ) -> None:
     declared = {"own": HIDDEN | {"default": "in-the-file"}, "lent": HIDDEN}
     both = {"list_join": ["", [{"get_param": "own"}, {"get_param": "lent"}]]}
-    inner = template_of(it=for_test(value=both)) | {"parameters": declared}
+    inner = template_of(it=heat_test_resource(value=both)) | {"parameters": declared}
     exposing = resource("OS::Heat::Value", value={"get_attr": ["it", "resource.it.output"]})
     more: Any = {"environment": {"parameter_defaults": {"lent": SECRET}}}
     files = {"in.yaml": json.dumps(inner)}
@@ -195,9 +197,11 @@ def test_hidden_defaults_and_nested_hidden_values_do_not_leak(
 
 
 def test_hidden_value_dropped_by_an_update_does_not_leak(site: OrchestrationHarness) -> None:
-    create_admin_stack(site, for_test(value={"get_param": "secret"}))
+    create_admin_stack(site, heat_test_resource(value={"get_param": "secret"}))
     for _ in range(2):
-        failed = site.change(template_of(bad=for_test(fail=True), it=for_test("bad")))
+        failed = site.change(
+            template_of(bad=heat_test_resource(fail=True), it=heat_test_resource("bad"))
+        )
         assert failed["stack_status"] == "UPDATE_FAILED"
     assert leaks(site, "demo:reader", SECRET) == []
 
@@ -227,7 +231,7 @@ def test_reader_sees_outputs_and_stacks_without_hidden_values(
     top = site.path()
     expected = {top, f"{top}/outputs/asked", f"DescribeStacks {top}"}
     assert set(leaks(site, "demo:reader", SECRET)) == expected
-    site.make(template_of(it=for_test(value="open")), "two")
+    site.make(template_of(it=heat_test_resource(value="open")), "two")
     response = site.stack("GET", f"{site.path('two')}/resources/it", who="demo:reader").body
     assert response["resource"]["attributes"] == {"output": "open"}
 
@@ -260,7 +264,7 @@ def test_nested_stack_leaks_nothing_via_change_set_or_summary(
 def test_member_cannot_read_default_hidden_only_in_nested_stack(
     site: OrchestrationHarness,
 ) -> None:
-    it = for_test() | {"metadata": {"word": {"get_param": "lent"}}}
+    it = heat_test_resource() | {"metadata": {"word": {"get_param": "lent"}}}
     files = {"in.yaml": json.dumps(template_of(it=it) | {"parameters": {"lent": HIDDEN}})}
     more: Any = {"files": files, "environment": {"parameter_defaults": {"lent": SECRET}}}
     site.make(template_of(it=resource("in.yaml")), "one", "demo:admin", **more)

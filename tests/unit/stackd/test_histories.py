@@ -13,7 +13,7 @@ import pytest
 from tests.support.compute_harness import Killed
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -33,9 +33,9 @@ def drawn(rng: random.Random) -> dict[str, Any]:
             "fail": rng.random() < 0.1,
             "action_wait_secs": {"create": rng.choice([0, 0, 5]), "delete": rng.choice([0, 3])},
         }
-        definitions[name] = for_test(needs, **properties)
+        definitions[name] = heat_test_resource(needs, **properties)
         if rng.random() < 0.2:
-            group = {"count": rng.randint(0, 2), "resource_def": for_test(**properties)}
+            group = {"count": rng.randint(0, 2), "resource_def": heat_test_resource(**properties)}
             definitions[name] = resource("OS::Heat::ResourceGroup", needs, **group)
     if rng.random() < 0.5:
         definitions["disk"] = resource("OS::Cinder::Volume", size=rng.randint(1, 2))

@@ -7,7 +7,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.orchestration_harness import OrchestrationHarness, for_test, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    heat_test_resource,
+    template_of,
+)
 
 
 def clear(site: OrchestrationHarness, path: str, hook: str) -> int:
@@ -21,7 +25,11 @@ def test_pre_hooks_pause_the_resource(site: OrchestrationHarness) -> None:
     more: dict[str, Any] = {
         "environment": {"resource_registry": {"resources": {"a": {"hooks": hooks}}}}
     }
-    body = {"stack_name": "one", "template": template_of(a=for_test(), b=for_test()), **more}
+    body = {
+        "stack_name": "one",
+        "template": template_of(a=heat_test_resource(), b=heat_test_resource()),
+        **more,
+    }
     assert site.stack("POST", "/stacks", body).status == 201
     site.look()
     assert site.resources()["b"]["resource_status"] == "CREATE_COMPLETE"
@@ -31,7 +39,7 @@ def test_pre_hooks_pause_the_resource(site: OrchestrationHarness) -> None:
     assert clear(site, site.path(), "pre-update") == 400
     assert clear(site, site.path(), "pre-create") == 200
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
-    changed = template_of(a=for_test(value="new"), b=for_test())
+    changed = template_of(a=heat_test_resource(value="new"), b=heat_test_resource())
     site.stack("PUT", site.path(), {"template": changed, **more})
     site.look()
     assert site.resources()["a"]["attributes"]["output"] == "test_string"
@@ -47,10 +55,10 @@ def test_pre_hooks_pause_the_resource(site: OrchestrationHarness) -> None:
 
 def test_nested_registry_entries_apply_only_to_the_nested_stack(site: OrchestrationHarness) -> None:
     """A resource with the same name in the parent stack is not affected."""
-    inner = json.dumps(template_of(a=for_test()))
+    inner = json.dumps(template_of(a=heat_test_resource()))
     below = {"inner": {"a": {"hooks": "pre-create"}}}
     more = {"environment": {"resource_registry": {"resources": below}}, "files": {"i.yaml": inner}}
-    template = template_of(a=for_test(), inner={"type": "i.yaml"})
+    template = template_of(a=heat_test_resource(), inner={"type": "i.yaml"})
     site.stack("POST", "/stacks", {"stack_name": "one", "template": template, **more})
     site.look()
     resource_rows = site.resources()
@@ -63,7 +71,7 @@ def test_nested_registry_entries_apply_only_to_the_nested_stack(site: Orchestrat
 def test_unknown_hooks_and_restricted_actions_are_rejected(site: OrchestrationHarness) -> None:
     for odd in ({"hooks": "post-check"}, {"restricted_actions": "delete"}, {"x": {"hooks": "y"}}):
         environment = {"resource_registry": {"resources": {"a": odd}}}
-        body = {"stack_name": "one", "template": template_of(a=for_test())}
+        body = {"stack_name": "one", "template": template_of(a=heat_test_resource())}
         assert site.stack("POST", "/stacks", {**body, "environment": environment}).status == 400
 
 
@@ -76,7 +84,11 @@ def test_post_hooks_pause_dependent_resources(site: OrchestrationHarness) -> Non
     """The hooks apply after create, update and delete, but not after a no-op update."""
 
     def body(value: str) -> dict[str, Any]:
-        template = template_of(z=for_test(), a=for_test("z", value=value), b=for_test("a"))
+        template = template_of(
+            z=heat_test_resource(),
+            a=heat_test_resource("z", value=value),
+            b=heat_test_resource("a"),
+        )
         hooks = ["post-create", "post-update", "post-delete"]
         return {"template": template, "environment": environment_for_a(hooks=hooks)}
 
@@ -105,8 +117,11 @@ def test_restricted_action_is_not_performed(
     site: OrchestrationHarness, action: str, other: str
 ) -> None:
     """The preview reports the restriction. Restricting the other action has no effect."""
-    site.make(template_of(a=for_test()), environment=environment_for_a(restricted_actions=action))
-    template = template_of(a=for_test(value="new", update_replace=action == "replace"))
+    site.make(
+        template_of(a=heat_test_resource()),
+        environment=environment_for_a(restricted_actions=action),
+    )
+    template = template_of(a=heat_test_resource(value="new", update_replace=action == "replace"))
     body = {"template": template, "environment": environment_for_a(restricted_actions=action)}
     changes = site.stack("PUT", f"{site.path()}/preview", body).body["resource_changes"]
     assert changes[f"{action}d"][0]["restricted"] == action
@@ -120,7 +135,9 @@ def test_hook_blocks_deletion_only_until_the_stack_timeout(
     site: OrchestrationHarness,
 ) -> None:
     site.make(
-        template_of(a=for_test()), environment=environment_for_a(hooks="pre-delete"), timeout_mins=1
+        template_of(a=heat_test_resource()),
+        environment=environment_for_a(hooks="pre-delete"),
+        timeout_mins=1,
     )
     try:
         assert site.delete() == "DELETE_FAILED"

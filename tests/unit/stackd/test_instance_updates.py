@@ -12,7 +12,7 @@ from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     call_service,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -106,7 +106,10 @@ def test_rollback_keeps_an_instance_that_released_its_address(site: Orchestratio
     original = in_vpc(vm=instance(PrivateIpAddress="10.60.1.9"))
     created = ids(site, site.make(original, disable_rollback=False))
     replaced = instance(PrivateIpAddress="10.60.1.9", AvailabilityZone="nova")
-    assert ids(site, site.change(in_vpc(vm=replaced, bad=for_test("vm", fail=True)))) == created
+    assert (
+        ids(site, site.change(in_vpc(vm=replaced, bad=heat_test_resource("vm", fail=True))))
+        == created
+    )
     assert addresses_of(site, created["vm"]) == ["10.60.1.9"]
 
 

@@ -7,7 +7,7 @@ from typing import Any
 from stackd.engine import converge
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -18,7 +18,9 @@ GROUP = "OS::Heat::ResourceGroup"
 def chain(value: str, count: int = 30) -> dict[str, Any]:
     """Return a dependency chain whose resources are replaced when `value` changes."""
     before = [None, *(f"r{n}" for n in range(count - 1))]
-    definitions = [for_test(previous, value=value, update_replace=True) for previous in before]
+    definitions = [
+        heat_test_resource(previous, value=value, update_replace=True) for previous in before
+    ]
     return template_of(**{f"r{n}": definition for n, definition in enumerate(definitions)})
 
 
@@ -46,7 +48,7 @@ def test_dependency_chain_does_not_need_one_pass_per_link(site: OrchestrationHar
 
 def test_chain_stops_after_another_resource_fails(site: OrchestrationHarness) -> None:
     template = chain("a")
-    template["resources"]["bad"] = for_test("r0", fail=True)
+    template["resources"]["bad"] = heat_test_resource("r0", fail=True)
     assert site.make(template)["stack_status"] == "CREATE_FAILED"
     assert site.resources()["r1"]["physical_resource_id"]
     assert not site.resources().get("r2", {}).get("physical_resource_id")
@@ -54,7 +56,9 @@ def test_chain_stops_after_another_resource_fails(site: OrchestrationHarness) ->
 
 def test_oversized_group_creates_nothing(site: OrchestrationHarness) -> None:
     """The group resource counts towards the limit too."""
-    stack = site.make(template_of(group=resource(GROUP, resource_def=for_test(), count=1000)))
+    stack = site.make(
+        template_of(group=resource(GROUP, resource_def=heat_test_resource(), count=1000))
+    )
     assert "Maximum resources per stack exceeded" in stack["stack_status_reason"]
     listed = site.stack("GET", f"{site.path()}/resources?nested_depth=1").body["resources"]
     assert len(listed) == 1
@@ -65,7 +69,7 @@ def test_stack_at_resource_limit_can_be_updated(site: OrchestrationHarness) -> N
 
     def build(value: str) -> dict[str, Any]:
         group = resource(GROUP, resource_def=resource("OS::Heat::None"), count=998)
-        return template_of(group=group, one=for_test(value=value, update_replace=True))
+        return template_of(group=group, one=heat_test_resource(value=value, update_replace=True))
 
     assert site.make(build("a"))["stack_status"] == "CREATE_COMPLETE"
     assert site.change(build("b"))["stack_status"] == "UPDATE_COMPLETE"

@@ -9,7 +9,11 @@ import sqlalchemy as sa
 from core.sql import rows
 from stackd.db import stacks
 from stackd.purge import RETENTION_US, purge_deleted
-from tests.support.orchestration_harness import OrchestrationHarness, for_test, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    heat_test_resource,
+    template_of,
+)
 
 
 def names(site: OrchestrationHarness, query: str, who: str = "demo") -> list[str]:
@@ -23,7 +27,10 @@ def test_pages_and_filters(site: OrchestrationHarness) -> None:
     """The newest stack comes first, and filters also apply to the count."""
     for name, tags in (("a", "x"), ("b", "x,y"), ("c", "y")):
         site.env.advance(1)
-        template = {**template_of(one=for_test(fail=name == "c")), "description": f"of {name}"}
+        template = {
+            **template_of(one=heat_test_resource(fail=name == "c")),
+            "description": f"of {name}",
+        }
         site.make(template, name, tags=tags)
     assert names(site, "") == ["c", "b", "a"]
     assert names(site, "sort_keys=name&sort_dir=asc&limit=2") == ["a", "b"]
@@ -69,7 +76,7 @@ def test_listings_do_not_read_templates(site: OrchestrationHarness) -> None:
 
 def test_an_administrator_sees_the_stacks_of_all_projects(site: OrchestrationHarness) -> None:
     """Deleting one needs no role in its project, as it uses the stack owner's rights."""
-    site.make(template_of(one=for_test()))
+    site.make(template_of(one=heat_test_resource()))
     assert site.stack("GET", "/stacks?global_tenant=1", who="other").status == 403
     assert names(site, "", who="admin") == []
     assert names(site, "global_tenant=1", who="admin") == ["one"]
@@ -89,7 +96,7 @@ def test_an_administrator_sees_the_stacks_of_all_projects(site: OrchestrationHar
 
 def test_administrator_deletes_stack_whose_owner_has_left(site: OrchestrationHarness) -> None:
     """This is the situation after a project has been deleted."""
-    site.make(template_of(one=for_test()))
+    site.make(template_of(one=heat_test_resource()))
     row = site.row()
     site.left.add(row["user_id"])
     path = f"/v1/{row['project_id']}/stacks/one/{row['id']}"
@@ -100,7 +107,7 @@ def test_administrator_deletes_stack_whose_owner_has_left(site: OrchestrationHar
 def test_deleted_stacks_are_purged_eventually(site: OrchestrationHarness) -> None:
     """Their events are purged too. A project's latest ones are kept for a month."""
     for name in ("a", "b", "c"):
-        site.make(template_of(one=for_test()), name)
+        site.make(template_of(one=heat_test_resource()), name)
         if name != "c":
             site.delete(name)
         site.env.advance(1)
@@ -121,7 +128,7 @@ def test_deleted_stacks_are_purged_eventually(site: OrchestrationHarness) -> Non
 
 def test_large_deleted_stack_keeps_only_name_and_events(site: OrchestrationHarness) -> None:
     environment = {"parameter_defaults": {"much": "x" * 300_000}}
-    site.make(template_of(one=for_test()), environment=environment)
+    site.make(template_of(one=heat_test_resource()), environment=environment)
     path = site.path()
     site.delete()
     assert site.stack("GET", path).body["stack"]["stack_status"] == "DELETE_COMPLETE"
@@ -132,8 +139,8 @@ def test_large_deleted_stack_keeps_only_name_and_events(site: OrchestrationHarne
 
 def test_deleted_stack_is_kept_without_its_files(site: OrchestrationHarness) -> None:
     """Files may be megabytes and a thousand stacks are kept. The template stays."""
-    site.make(template_of(one=for_test(value={"get_file": "a"})), files={"a": "b"})
-    site.change(template_of(one=for_test(value={"get_file": "a"})), files={"a": "c"})
+    site.make(template_of(one=heat_test_resource(value={"get_file": "a"})), files={"a": "b"})
+    site.change(template_of(one=heat_test_resource(value={"get_file": "a"})), files={"a": "c"})
     assert site.delete() == "DELETE_COMPLETE"
     row = site.row()
     assert (row["definition"]["files"], row["previous_definition"]) == ({}, None)
@@ -145,17 +152,21 @@ def test_stacks_are_sorted_by_api_field_names(
 ) -> None:
     for name in "ab":
         site.env.advance(1)
-        site.make(template_of(one=for_test()), name)
+        site.make(template_of(one=heat_test_resource()), name)
     for name in "ba":
         site.env.advance(1)
-        site.change(template_of(one=for_test(fail=name == "a")), name)
+        site.change(template_of(one=heat_test_resource(fail=name == "a")), name)
     for key in ("updated_time", "stack_status"):
         assert names(site, f"sort_keys={key}&sort_dir=asc") == ["b", "a"]
 
 
 def test_resources_and_events_are_filtered(site: OrchestrationHarness) -> None:
     """Repeated values of one field are alternatives, and filters precede the limit."""
-    site.make(template_of(a=for_test(), b=for_test("a"), c=for_test("b", fail=True)))
+    site.make(
+        template_of(
+            a=heat_test_resource(), b=heat_test_resource("a"), c=heat_test_resource("b", fail=True)
+        )
+    )
 
     def matching(collection: str, query: str) -> list[str]:
         reply = site.stack("GET", f"{site.path()}/{collection}?{query}")
@@ -173,7 +184,7 @@ def test_resources_and_events_are_filtered(site: OrchestrationHarness) -> None:
 
 def test_deleted_stack_is_readable_by_id(site: OrchestrationHarness) -> None:
     """`openstack stack list --deleted` shows the ID. Only its own project can read it."""
-    stack_id = site.make(template_of(one=for_test()))["id"]
+    stack_id = site.make(template_of(one=heat_test_resource()))["id"]
     site.delete()
     for more in ("", "/events"):
         assert site.stack("GET", f"/stacks/{stack_id}{more}").status == 302

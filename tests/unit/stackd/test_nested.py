@@ -10,15 +10,17 @@ import pytest
 from stackd.db import stacks
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 
 
 def test_nested_stack_can_only_be_changed_through_its_parent(site: OrchestrationHarness) -> None:
-    site.make(template_of(group=resource("OS::Heat::ResourceGroup", resource_def=for_test())))
+    site.make(
+        template_of(group=resource("OS::Heat::ResourceGroup", resource_def=heat_test_resource()))
+    )
     (link,) = [entry for entry in site.resources()["group"]["links"] if entry["rel"] == "nested"]
     inner = link["href"].partition("/stacks/")[2]
     stack = site.stack("GET", f"/stacks/{inner}").body["stack"]
@@ -29,7 +31,7 @@ def test_nested_stack_can_only_be_changed_through_its_parent(site: Orchestration
 
 def test_group_member_attributes_are_accessible_by_index(site: OrchestrationHarness) -> None:
     """Both `get_attr` syntaxes are covered."""
-    member = for_test(value="v%index%")
+    member = heat_test_resource(value="v%index%")
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=member)
     outputs = {
         "one": {"get_attr": ["group", "resource.1.output"]},
@@ -42,7 +44,9 @@ def test_group_member_attributes_are_accessible_by_index(site: OrchestrationHarn
 
 def test_parent_can_read_attributes_of_nested_resources(site: OrchestrationHarness) -> None:
     """The nested template needs no output for this."""
-    inner = template_of(thing=for_test(attributes={"a": ["b"]}), more=for_test())
+    inner = template_of(
+        thing=heat_test_resource(attributes={"a": ["b"]}), more=heat_test_resource()
+    )
     outputs = {
         "id": {"get_attr": ["inner", "resource.thing"]},
         "part": {"get_attr": ["inner", "resource.thing", "a", 0]},
@@ -58,7 +62,7 @@ def test_parent_can_read_attributes_of_nested_resources(site: OrchestrationHarne
 def test_files_are_stored_once(site: OrchestrationHarness) -> None:
     """The number of nested stacks that read them does not matter."""
     text = "x" * 10_000
-    inner = template_of({"text": {"get_attr": ["one", "output"]}}, one=for_test())
+    inner = template_of({"text": {"get_attr": ["one", "output"]}}, one=heat_test_resource())
     inner["resources"]["one"]["properties"] = {"value": {"get_file": "text"}}
     group = resource("OS::Heat::ResourceGroup", count=3, resource_def={"type": "inner.yaml"})
     files = {"inner.yaml": json.dumps(inner), "text": text}
@@ -75,7 +79,7 @@ def test_files_are_stored_once(site: OrchestrationHarness) -> None:
 
 def test_nested_stack_inherits_the_parent_timeout(site: OrchestrationHarness) -> None:
     """Its own `timeout` property takes precedence."""
-    inner = json.dumps(template_of(one=slow(90)))
+    inner = json.dumps(template_of(one=slow_resource(90)))
     usual = resource("OS::Heat::Stack", template=inner)
     site.make(template_of(inner=usual), timeout_mins=300)
     (path,) = (
@@ -90,7 +94,7 @@ def test_nested_stack_inherits_the_parent_timeout(site: OrchestrationHarness) ->
 
 def test_group_of_template_files_is_created_shrunk_and_deleted(site: OrchestrationHarness) -> None:
     """Each member receives its index as a parameter."""
-    inner = template_of(thing=for_test(value={"get_param": "name"}))
+    inner = template_of(thing=heat_test_resource(value={"get_param": "name"}))
     inner["parameters"] = {"name": {"type": "string"}}
     inner["outputs"] = {"told": {"value": {"get_attr": ["thing", "output"]}}}
 
@@ -124,7 +128,7 @@ def test_nested_stack_is_updated_when_its_file_changes(site: OrchestrationHarnes
     """The outer template itself is unchanged."""
 
     def files(word: str) -> dict[str, str]:
-        inner = template_of(one=for_test(value=word))
+        inner = template_of(one=heat_test_resource(value=word))
         inner["outputs"] = {"word": {"value": {"get_attr": ["one", "output"]}}}
         return {"inner.yaml": json.dumps(inner)}
 
@@ -145,7 +149,7 @@ def test_rolling_update_changes_members_in_batches(site: OrchestrationHarness, k
     """The other members stay in service. Creation is not batched."""
 
     def template(word: str) -> dict[str, Any]:
-        member = for_test(value=word, action_wait_secs={"create": 5, "update": 5})
+        member = heat_test_resource(value=word, action_wait_secs={"create": 5, "update": 5})
         policy = {"max_batch_size": 3, "min_in_service": 2}
         if kind == "AutoScalingGroup":
             sizes = {"min_size": 4, "max_size": 4, "rolling_updates": policy}
@@ -179,7 +183,7 @@ def test_failed_output_reports_its_error(site: OrchestrationHarness) -> None:
     """The error also propagates from a nested stack's output."""
     inner = template_of(
         {"good": {"get_attr": ["one", "output"]}, "bad": {"get_param": "foo"}},
-        one=for_test(value="a"),
+        one=heat_test_resource(value="a"),
     )
     outputs = {name: {"get_attr": ["parent", name]} for name in ("good", "bad")}
     files = {"inner.yaml": json.dumps(inner)}
@@ -199,7 +203,7 @@ def test_failed_output_reports_its_error(site: OrchestrationHarness) -> None:
 
 def test_nested_stack_needs_local_region_and_valid_template(site: OrchestrationHarness) -> None:
     """Otherwise the parent stack is rejected."""
-    inner = {"heat_template_version": "2013-05-23", "resources": {"one": for_test()}}
+    inner = {"heat_template_version": "2013-05-23", "resources": {"one": heat_test_resource()}}
 
     def try_create(region: str, template: Any) -> tuple[int, str]:
         properties = {"context": {"region_name": region}, "template": json.dumps(template)}
@@ -223,7 +227,9 @@ def test_nested_stack_needs_local_region_and_valid_template(site: OrchestrationH
 def test_retained_nested_stack_becomes_independent(site: OrchestrationHarness) -> None:
     """It keeps its resources and files, and can be updated and deleted normally."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def={"type": "inner.yaml"})
-    files = {"inner.yaml": json.dumps(template_of(one=for_test(value={"get_file": "word"})))}
+    files = {
+        "inner.yaml": json.dumps(template_of(one=heat_test_resource(value={"get_file": "word"})))
+    }
     retained = {**resource("OS::Heat::Stack", template=json.dumps(template_of(group=group)))}
     retained["deletion_policy"] = "Retain"
     site.make(template_of(kept=retained), files={**files, "word": "a"})
@@ -232,7 +238,7 @@ def test_retained_nested_stack_becomes_independent(site: OrchestrationHarness) -
     (left,) = site.stack("GET", "/stacks").body["stacks"]
     assert (left["id"], left["stack_status"]) == (name, "CREATE_COMPLETE")
     changed = site.change(
-        template_of(group=group, more=for_test()), left["stack_name"], existing=True
+        template_of(group=group, more=heat_test_resource()), left["stack_name"], existing=True
     )
     assert changed["stack_status"] == "UPDATE_COMPLETE", changed
     assert site.delete(left["stack_name"]) == "DELETE_COMPLETE"
@@ -242,7 +248,9 @@ def test_retained_nested_stack_becomes_independent(site: OrchestrationHarness) -
 def test_preview_includes_updated_nested_stacks(site: OrchestrationHarness) -> None:
     """It shows added, removed and changed members without revealing hidden values."""
     word = {"get_param": "word"}
-    inner = template_of(kept=for_test(), other=for_test(value=word, update_replace=True))
+    inner = template_of(
+        kept=heat_test_resource(), other=heat_test_resource(value=word, update_replace=True)
+    )
     files = {"in.yaml": json.dumps(inner | {"parameters": {"word": {"type": "string"}}})}
 
     def request_body(value: str, **more: Any) -> dict[str, Any]:

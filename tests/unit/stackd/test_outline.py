@@ -6,14 +6,18 @@ import json
 from typing import Any
 
 from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import OrchestrationHarness, for_test, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    heat_test_resource,
+    template_of,
+)
 
 VERSION = "2018-08-31"
 
 
 def inner(**resource: Any) -> str:
     """Return a template with one parameter and a resource that uses it."""
-    definition = resource or for_test(value={"get_param": "word"})
+    definition = resource or heat_test_resource(value={"get_param": "word"})
     parameters = {"word": {"type": "string", "default": "d"}}
     return json.dumps(
         {
@@ -35,8 +39,8 @@ def outer(**resources: Any) -> dict[str, Any]:
 def test_preview_includes_nested_resources(site: OrchestrationHarness) -> None:
     """A nested stack appears as a list of resources, with parents and dependents."""
     template = outer(
-        one=for_test(),
-        two={**for_test(), "depends_on": "one"},
+        one=heat_test_resource(),
+        two={**heat_test_resource(), "depends_on": "one"},
         nested={"type": "inner.yaml", "properties": {"word": "w"}},
         group={
             "type": "OS::Heat::ResourceGroup",
@@ -76,7 +80,7 @@ def test_validation_reports_parameters_and_their_values(site: OrchestrationHarne
 
 
 def test_missing_parameter_error_includes_its_path(site: OrchestrationHarness) -> None:
-    template = outer(two=for_test(value={"get_param": "missing"}))
+    template = outer(two=heat_test_resource(value={"get_param": "missing"}))
     reply = site.stack("POST", "/stacks/preview", {"stack_name": "app", "template": template})
     assert reply.status == 400
     assert (

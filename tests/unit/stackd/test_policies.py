@@ -11,7 +11,7 @@ from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     call_service,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -55,7 +55,7 @@ def test_snapshot_policy_is_rejected_if_unsupported(site: OrchestrationHarness) 
     """An image does not capture a volume that is deleted with its server."""
     disks = [{"volume_size": 1, "delete_on_termination": True}]
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, block_device_mapping_v2=disks)
-    for definition in (for_test(), resource("OS::Nova::Server", flavor="f1"), server):
+    for definition in (heat_test_resource(), resource("OS::Nova::Server", flavor="f1"), server):
         reply = site.stack("POST", "/validate", {"template": template_of(one=definition | COPIED)})
         assert "deletion policy not supported" in reply.body["error"]["message"]
 
@@ -85,7 +85,9 @@ def test_group_pauses_between_batches(site: OrchestrationHarness, rolling: dict[
     """The pause applies on create and update, but not when the group only grows."""
 
     def template(value: str, count: int = 2) -> dict[str, Any]:
-        group = resource("OS::Heat::ResourceGroup", count=count, resource_def=for_test(value=value))
+        group = resource(
+            "OS::Heat::ResourceGroup", count=count, resource_def=heat_test_resource(value=value)
+        )
         policy = {**rolling, "batch_create": {"pause_time": 60}}
         return template_of(group=group | {"update_policy": policy})
 

@@ -12,7 +12,7 @@ import pytest
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -138,7 +138,7 @@ def foretold(
 
 
 def within(**outputs: Any) -> str:
-    return json.dumps(template_of(outputs, inner=for_test(value="x")))
+    return json.dumps(template_of(outputs, inner=heat_test_resource(value="x")))
 
 
 SERVER = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
@@ -148,7 +148,7 @@ STACK, GROUP = "OS::Heat::Stack", "OS::Heat::ResourceGroup"
 @pytest.mark.parametrize(
     ("before", "after", "path"),
     [
-        (*(resource(GROUP, resource_def=for_test(), count=n) for n in (1, 2)), ["refs"]),
+        (*(resource(GROUP, resource_def=heat_test_resource(), count=n) for n in (1, 2)), ["refs"]),
         (*(resource(STACK, template=within(word=word)) for word in "ab"), ["outputs", "word"]),
         (
             resource("OS::Nova::Server", **SERVER),
@@ -186,7 +186,7 @@ def test_users_of_unchanged_nested_values_stay_unchanged(site: OrchestrationHarn
     site.make(stack_template, files={"a.yaml": within(**outputs)})
     predicted = foretold(site, stack_template, files={"a.yaml": within(**outputs), "other": "text"})
     assert {predicted[name] for name in references} == {"unchanged"}
-    other = template_of(outputs, inner=for_test(value="y", update_replace=True))
+    other = template_of(outputs, inner=heat_test_resource(value="y", update_replace=True))
     predicted = foretold(site, stack_template, files={"a.yaml": json.dumps(other)})
     assert {predicted[name] for name in references} == {"replaced"}
 
@@ -210,9 +210,9 @@ def test_reference_to_resource_with_failed_update_stays_unchanged(
     site: OrchestrationHarness,
 ) -> None:
     reference_user = resource(TEXT, config={"get_resource": "first"})
-    site.make(template_of(first=for_test(), named=reference_user))
-    site.change(template_of(first=for_test(fail=True), named=reference_user))
-    predicted = foretold(site, template_of(first=for_test(), named=reference_user))
+    site.make(template_of(first=heat_test_resource(), named=reference_user))
+    site.change(template_of(first=heat_test_resource(fail=True), named=reference_user))
+    predicted = foretold(site, template_of(first=heat_test_resource(), named=reference_user))
     assert predicted == {"first": "updated", "named": "unchanged"}
 
 
@@ -223,7 +223,9 @@ def test_changing_type_to_a_server_is_a_replacement(site: OrchestrationHarness) 
 
 
 def test_resource_paused_by_hook_is_previewed_as_added(site: OrchestrationHarness) -> None:
-    stack_template = template_of(first=resource("OS::Nova::Server", **SERVER), second=for_test())
+    stack_template = template_of(
+        first=resource("OS::Nova::Server", **SERVER), second=heat_test_resource()
+    )
     hooks = {"resource_registry": {"resources": {"*": {"hooks": "pre-create"}}}}
     site.stack(
         "POST", "/stacks", {"stack_name": "one", "template": stack_template, "environment": hooks}

@@ -19,7 +19,7 @@ from tests.support.orchestration_harness import ADMIN as ADMINS
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     call_service,
-    for_test,
+    heat_test_resource,
     resource,
     store_template,
     template_of,
@@ -49,7 +49,7 @@ def request_as_user(
     """Send a request as a member with extra `roles`, and return the status."""
     identity = msgspec.structs.replace(on_behalf(HOME, user_id), roles=("member", "reader", *roles))
     context = RequestContext(site.stackd.policy, identity)
-    request = site.service.apps.ask(context, method, f"/orchestration/v1/{HOME}{path}", body)
+    request = site.service.apps.request(context, method, f"/orchestration/v1/{HOME}{path}", body)
     return int(site.run(request)[0])
 
 
@@ -87,7 +87,7 @@ def test_cloudformation_api_does_not_elevate_member_input(
         )
     elif by == "previous value":
         site.change(
-            template_of(one=for_test()) | {"parameters": sleeping()["parameters"]},
+            template_of(one=heat_test_resource()) | {"parameters": sleeping()["parameters"]},
             parameters={"wakes": "yes"},
         )
         arguments["Parameters"] = [{"ParameterKey": "wakes", "UsePreviousValue": True}]
@@ -133,7 +133,7 @@ def test_snapshot_keeps_the_rights_of_its_template_author(identity: Orchestratio
     """An administrator restoring a member's snapshot does not become its author."""
     site = identity
     for author, status in ((None, "RESTORE_FAILED"), (ADMIN, "RESTORE_COMPLETE")):
-        site.make(template_of(one=for_test()))
+        site.make(template_of(one=heat_test_resource()))
         site.change(sleeping(), who=author or "demo", parameters={"wakes": "yes"})
         for is_bad in (True, False):  # The stack's user marks the resource as healthy again.
             body = {"mark_unhealthy": is_bad}
@@ -141,7 +141,7 @@ def test_snapshot_keeps_the_rights_of_its_template_author(identity: Orchestratio
         path = f"{site.path()}/snapshots"
         snapshot_id = site.stack("POST", path, {}).body["id"]
         site.finish()
-        site.change(template_of(one=for_test()), who=ADMIN)
+        site.change(template_of(one=heat_test_resource()), who=ADMIN)
         assert not is_there(site)
         assert site.stack("POST", f"{path}/{snapshot_id}/restore", who=ADMIN).status == 202
         assert site.made()["stack_status"] == status
@@ -163,7 +163,7 @@ def test_rollback_needs_admin_author_and_admin_requester(identity: Orchestration
         assert site.stack("PATCH", *mark, who=ADMIN).status == 200
         site.demoted = {gone}
         body: dict[str, Any] = {
-            "template": template_of(one=for_test(fail=way == "fails", wait_secs=60))
+            "template": template_of(one=heat_test_resource(fail=way == "fails", wait_secs=60))
         }
         body |= {"disable_rollback": False}
         assert request_as_user(site, second, "PUT", site.path(), body, "admin") == 202
@@ -235,8 +235,8 @@ def test_admin_hidden_values_are_not_revealed_to_members(site: OrchestrationHarn
     """No new template, export or abandon reveals them, and other updates keep them."""
     secret, hidden = "sekrit-word", {"word": {"type": "string", "hidden": True}}
     word = {"get_param": "word"}
-    template = template_of(one=for_test(value=word)) | {"parameters": hidden}
-    revealing = template_of({"told": {"get_param": "word"}}, one=for_test()) | {
+    template = template_of(one=heat_test_resource(value=word)) | {"parameters": hidden}
+    revealing = template_of({"told": {"get_param": "word"}}, one=heat_test_resource()) | {
         "parameters": hidden
     }
     site.make(template, who=ADMIN, parameters={"word": secret})
@@ -285,7 +285,7 @@ def test_member_export_does_not_get_admin_rights(identity: OrchestrationHarness)
 def test_hidden_values_stay_masked_in_retained_nested_stack(site: OrchestrationHarness) -> None:
     """The stack is now independent, and its own template hides nothing."""
     secret, parameters = "sekrit-word", {"given": {"type": "string"}}
-    inner = template_of(one=for_test()) | {"parameters": parameters}
+    inner = template_of(one=heat_test_resource()) | {"parameters": parameters}
     revealing = template_of({"told": {"get_param": "given"}}) | {"parameters": parameters}
     definition = {"type": "inner.yaml", "properties": {"given": {"get_param": "word"}}}
     template = template_of(inner={**definition, "deletion_policy": "Retain"})
@@ -310,8 +310,8 @@ def test_hidden_values_stay_masked_after_member_executes_change_set(
 ) -> None:
     """The values belong to the administrator that created the change set."""
     hidden = {"parameters": {"word": {"type": "string", "hidden": True}}}
-    template = template_of(one=for_test()) | hidden
-    revealing = template_of({"told": {"get_param": "word"}}, one=for_test()) | hidden
+    template = template_of(one=heat_test_resource()) | hidden
+    revealing = template_of({"told": {"get_param": "word"}}, one=heat_test_resource()) | hidden
     about = {"StackName": "one", "ChangeSetName": "c"}
     word = {"ParameterKey": "word", "ParameterValue": "sekrit-word"}
     arguments = {"TemplateBody": json.dumps(template), "Parameters": [word]}

@@ -9,7 +9,7 @@ import pytest
 from stackd.resources import heat
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -32,7 +32,7 @@ def test_a_bug_in_a_request_returns_500(
     bug: type[Exception],
 ) -> None:
     break_method(monkeypatch, "validate_properties", bug())
-    body = {"stack_name": "one", "template": template_of(one=for_test())}
+    body = {"stack_name": "one", "template": template_of(one=heat_test_resource())}
     assert site.stack("POST", "/stacks", body).status == 500
     assert "broken_method" in caplog.text
 
@@ -48,7 +48,7 @@ def test_a_bug_in_the_engine_fails_the_resource_with_an_internal_error(
 ) -> None:
     """The exception's message may contain a hidden parameter, so it appears nowhere."""
     break_method(monkeypatch, method, bug("secret"))
-    stack = site.make(template_of(one=for_test()))
+    stack = site.make(template_of(one=heat_test_resource()))
     assert stack["stack_status"] == "CREATE_FAILED"
     assert f"resources.one: Internal error ({bug.__name__})" in stack["stack_status_reason"]
     assert "broken_method" in caplog.text
@@ -62,11 +62,11 @@ def instance(**properties: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     "definition",
     [
-        for_test(value={"contains": ["a", 5]}),
-        for_test(value={"make_url": {"query": "text"}}),
-        for_test(value={"map_replace": [{"a": 1}, {"keys": {"a": []}}]}),
-        for_test(value={"repeat": {"for_each": {"k": [[]]}, "template": {"k": 1}}}),
-        for_test(value={"str_split": [",", "a", "first"]}),
+        heat_test_resource(value={"contains": ["a", 5]}),
+        heat_test_resource(value={"make_url": {"query": "text"}}),
+        heat_test_resource(value={"map_replace": [{"a": 1}, {"keys": {"a": []}}]}),
+        heat_test_resource(value={"repeat": {"for_each": {"k": [[]]}, "template": {"k": 1}}}),
+        heat_test_resource(value={"str_split": [",", "a", "first"]}),
         instance(BlockDeviceMappings=[{"Ebs": {"VolumeSize": "large"}}]),
         instance(NetworkInterfaces=[{"DeviceIndex": 0}]),
         instance(NovaSchedulerHints=[{"Key": "group"}]),
@@ -100,6 +100,6 @@ def test_a_malformed_resource_is_rejected_with_its_location(
 def test_a_malformed_request_returns_400(
     site: OrchestrationHarness, fields: dict[str, Any]
 ) -> None:
-    body = {"stack_name": "one", "template": template_of(one=for_test()), **fields}
+    body = {"stack_name": "one", "template": template_of(one=heat_test_resource()), **fields}
     for path in ("/stacks", "/stacks/preview", "/validate"):
         assert site.stack("POST", path, body).status == 400

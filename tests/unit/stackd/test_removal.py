@@ -9,9 +9,9 @@ from stackd.db.stacks import RESOURCES
 from stackd.engine.converge import ConvergePass
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 
@@ -23,13 +23,13 @@ def begin(site: OrchestrationHarness, template: object, **body: object) -> None:
     site.look()
 
 
-@pytest.mark.parametrize("after", [{"template": template_of(b=for_test())}, None])
+@pytest.mark.parametrize("after", [{"template": template_of(b=heat_test_resource())}, None])
 def test_stale_reconcile_pass_changes_nothing(site: OrchestrationHarness, after: object) -> None:
     """It neither rolls back a stack being deleted nor continues a cancelled update."""
-    begin(site, template_of(a=slow(5, fail=True)), disable_rollback=False)
+    begin(site, template_of(a=slow_resource(5, fail=True)), disable_rollback=False)
     if after is not None:
         site.finish()
-        site.change(template_of(a=for_test()))
+        site.change(template_of(a=heat_test_resource()))
         site.stack("PUT", site.path(), after)
     site.env.advance(10)
     old = site.row()
@@ -47,9 +47,10 @@ def test_stale_reconcile_pass_changes_nothing(site: OrchestrationHarness, after:
 def test_resources_with_cyclic_dependencies_across_updates_are_deleted(
     site: OrchestrationHarness,
 ) -> None:
-    site.make(template_of(a=for_test("b"), b=for_test()))
+    site.make(template_of(a=heat_test_resource("b"), b=heat_test_resource()))
     worse = template_of(
-        a=for_test(update_replace=True, value="n"), b=for_test("a", fail=True, value="n")
+        a=heat_test_resource(update_replace=True, value="n"),
+        b=heat_test_resource("a", fail=True, value="n"),
     )
     assert site.change(worse)["stack_status"] == "UPDATE_FAILED"
     assert site.delete() == "DELETE_COMPLETE"
@@ -63,10 +64,10 @@ def test_invalid_wait_handle_does_not_block_deletion(site: OrchestrationHarness)
 
 def test_failure_does_not_wait_for_slow_resources(site: OrchestrationHarness) -> None:
     """The stack and its nested stacks fail promptly."""
-    wait = slow(3000)
+    wait = slow_resource(3000)
     group = resource("OS::Heat::ResourceGroup", resource_def=wait)
     begun_us = site.env.wall_us()
-    stack = site.make(template_of(bad=for_test(fail=True), wait=wait, group=group))
+    stack = site.make(template_of(bad=heat_test_resource(fail=True), wait=wait, group=group))
     assert stack["stack_status"] == "CREATE_FAILED"
     assert "resources.bad" in stack["stack_status_reason"]
     assert site.env.wall_us() - begun_us < 60_000_000
@@ -78,7 +79,7 @@ def test_timed_out_deletion_fails_and_can_be_retried(
     site: OrchestrationHarness,
 ) -> None:
     """The stack's timeout is one minute."""
-    member = slow(300, action="delete")
+    member = slow_resource(300, action="delete")
     group = resource("OS::Heat::ResourceGroup", count=1, resource_def=member)
     site.make(template_of(group=group), timeout_mins=1)
     assert site.delete() == "DELETE_FAILED"
@@ -89,7 +90,7 @@ def test_timed_out_deletion_fails_and_can_be_retried(
 
 def test_group_deletion_timeout_starts_at_deletion(site: OrchestrationHarness) -> None:
     """The age of the group does not matter."""
-    member = slow(30, action="delete")
+    member = slow_resource(30, action="delete")
     site.make(template_of(group=resource("OS::Heat::ResourceGroup", count=1, resource_def=member)))
     site.env.advance(100_000)
     assert site.delete() == "DELETE_COMPLETE"
@@ -123,7 +124,7 @@ def test_deletion_error_includes_the_nested_path(site: OrchestrationHarness) -> 
 
 def test_resource_limit_is_enforced_on_update(site: OrchestrationHarness) -> None:
     """Resources of all nested stacks count towards the limit."""
-    template = template_of(a=resource("OS::Heat::ResourceGroup", resource_def=for_test()))
+    template = template_of(a=resource("OS::Heat::ResourceGroup", resource_def=heat_test_resource()))
     site.make(template)
 
     async def fill() -> None:
@@ -137,7 +138,7 @@ def test_resource_limit_is_enforced_on_update(site: OrchestrationHarness) -> Non
             await rows.delete(db, RESOURCES, RESOURCES.c.replaced)
 
     site.run(fill())
-    template["resources"]["b"] = for_test()
+    template["resources"]["b"] = heat_test_resource()
     site.stack("PUT", site.path(), {"template": template})
     site.look()
     site.run(empty())

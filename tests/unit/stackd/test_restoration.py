@@ -15,9 +15,9 @@ import pytest
 from tests.support.compute_harness import IMAGE, PROJECTS, Killed
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 from tests.unit.stackd.test_snapshots import (
@@ -157,7 +157,7 @@ def test_updates_leave_restored_resources_alone(
     before = _write(site, "since"), _disks(site), server_of(site)
     if has_gone:
         forget(site, snapshot_id)
-    failing = placed(place, {"bad": for_test(fail=True)}) | {"disable_rollback": False}
+    failing = placed(place, {"bad": heat_test_resource(fail=True)}) | {"disable_rollback": False}
     for method, body, status in (
         ("PATCH", {}, "UPDATE"),
         ("PATCH", {"converge": True}, "UPDATE"),
@@ -343,7 +343,7 @@ def test_cancelled_restore_keeps_group_members(site: OrchestrationHarness) -> No
 @pytest.mark.parametrize("how", ["cancel_update", "cancel_without_rollback"])
 def test_a_snapshot_can_be_cancelled(site: OrchestrationHarness, place: str, how: str) -> None:
     """Deleting it removes its backups, and the next snapshot covers all resources."""
-    site.make(**placed(place, {"slow": slow(50, action="snapshot")}))
+    site.make(**placed(place, {"slow": slow_resource(50, action="snapshot")}))
     snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]
     site.look()
     assert cancel(site, how) == "SNAPSHOT_FAILED"
@@ -385,7 +385,7 @@ def test_any_rollback_restores_a_nested_volume(
 
     site.make(around(disk=DISK))
     contents, disks = _write(site, "then"), _disks(site)
-    last = slow(50) if is_cancelled else for_test("disk", fail=True)
+    last = slow_resource(50) if is_cancelled else heat_test_resource("disk", fail=True)
     template = around(disk=resource(DISK["type"], size=1, image=IMAGE), last=last)
     site.stack("PUT", site.path(), {"template": template, "disable_rollback": False})
     site.look()

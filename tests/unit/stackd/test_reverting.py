@@ -10,9 +10,9 @@ from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     call_service,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 from tests.unit.stackd.test_instance_updates import instance_group, members
@@ -27,7 +27,10 @@ MEMBER = "AWS::AutoScaling::Instance"
 def failing(template: dict[str, Any]) -> dict[str, Any]:
     """Return `template` with a resource that fails after all others are complete."""
     resources = template["resources"]
-    return {**template, "resources": {**resources, "bad": for_test(list(resources), fail=True)}}
+    return {
+        **template,
+        "resources": {**resources, "bad": heat_test_resource(list(resources), fail=True)},
+    }
 
 
 def fail_and_return(
@@ -86,7 +89,7 @@ def test_rollback_does_not_finish_a_cancelled_deletion(
     original = version(0, is_within)
     site.make(original)
     contents, volumes = _write(site, "used"), volumes_of(site)
-    begin(site, template_of(wait=slow(200), **({"it": around()} if is_within else {})))
+    begin(site, template_of(wait=slow_resource(200), **({"it": around()} if is_within else {})))
     assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
     fail_and_return(site, original, original, rolls_back=True)
     assert (_words(site), volumes_of(site)) == (contents, volumes)
@@ -95,7 +98,7 @@ def test_rollback_does_not_finish_a_cancelled_deletion(
 def test_scaling_does_not_resume_a_cancelled_update(site: OrchestrationHarness) -> None:
     scaling = {
         "group": resource(
-            "OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=for_test()
+            "OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=heat_test_resource()
         ),
         "grow": resource(
             "OS::Heat::ScalingPolicy",
@@ -106,7 +109,7 @@ def test_scaling_does_not_resume_a_cancelled_update(site: OrchestrationHarness) 
     }
     site.make(template_of(disk=DISK, **scaling))
     volumes = volumes_of(site)
-    begin(site, template_of(wait=slow(200), **scaling))
+    begin(site, template_of(wait=slow_resource(200), **scaling))
     assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
     site.stack("POST", f"{site.path()}/resources/grow/signal", {})
     assert (site.made()["stack_status"], volumes_of(site)) == ("UPDATE_FAILED", volumes)
@@ -117,7 +120,7 @@ def test_hook_of_a_dropped_nested_resource_can_be_cleared(
     site: OrchestrationHarness, hook: str
 ) -> None:
     environment = {"resource_registry": {"resources": {"it": {"old": {"hooks": hook}}}}}
-    nested_id = ids(site, site.make(template_of(it=around(old=for_test()))))["it"]
+    nested_id = ids(site, site.make(template_of(it=around(old=heat_test_resource()))))["it"]
     body = {"template": template_of(it=around()), "environment": environment}
     assert site.stack("PUT", site.path(), body).status == 202
     site.look()
@@ -135,6 +138,6 @@ def test_a_rollback_does_not_replace_a_server_that_was_resized_in_place(
     """The disk has grown, so the rollback fails. It must not fall back to a replacement."""
     original = template_of(vm=server(flavor="f1", flavor_update_policy="REPLACE"))
     before = ids(site, site.make(original, disable_rollback=False))
-    failing = template_of(vm=server(flavor="f2"), bad=for_test("vm", fail=True))
+    failing = template_of(vm=server(flavor="f2"), bad=heat_test_resource("vm", fail=True))
     assert "a disk cannot shrink" in site.change(failing)["stack_status_reason"]
     assert ids(site, site.change(template_of(vm=server(flavor="f2")))) == before

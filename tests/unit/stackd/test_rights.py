@@ -14,7 +14,7 @@ from core.auth.service_token import on_behalf
 from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     store_template,
     template_of,
@@ -59,7 +59,7 @@ def test_hidden_parameters_and_environment_files_stay_hidden(
     site: OrchestrationHarness,
 ) -> None:
     """The source of the value does not matter."""
-    template = template_of(one=for_test())
+    template = template_of(one=heat_test_resource())
     template["parameters"] = {
         name: {"type": "string", "hidden": True, "default": "d"} for name in ("a", "b", "c")
     }
@@ -73,7 +73,7 @@ def test_hidden_parameters_and_environment_files_stay_hidden(
 
 def test_restricted_credentials_cannot_create_stacks(site: OrchestrationHarness) -> None:
     """A stack acts with full member rights, which such a credential lacks."""
-    body = {"stack_name": "one", "template": template_of(one=for_test())}
+    body = {"stack_name": "one", "template": template_of(one=heat_test_resource())}
     usual = Identity(
         user_id="m" * 31 + "d",
         project_id=PROJECTS["demo"],
@@ -86,14 +86,14 @@ def test_restricted_credentials_cannot_create_stacks(site: OrchestrationHarness)
     for identity, status in ((ruled, 403), (trusted, 403), (usual, 201)):
         context = RequestContext(site.stackd.policy, identity)
         path = f"/orchestration/v1/{PROJECTS['demo']}/stacks"
-        assert site.run(site.service.apps.ask(context, "POST", path, body))[0] == status
+        assert site.run(site.service.apps.request(context, "POST", path, body))[0] == status
     store_template(site, "demo", b"heat_template_version: rocky", "t")
     by_url = {"template_url": "http://cloud.test:8080/demo-box/t"}
     # They cannot read a template object either.
     for identity, status in ((ruled, 400), (trusted, 400), (usual, 200)):
         context = RequestContext(site.stackd.policy, identity)
         path = f"/orchestration/v1/{PROJECTS['demo']}/validate"
-        assert site.run(site.service.apps.ask(context, "POST", path, by_url))[0] == status
+        assert site.run(site.service.apps.request(context, "POST", path, by_url))[0] == status
 
 
 def test_software_config_of_another_project_is_not_resolved(site: OrchestrationHarness) -> None:
@@ -135,7 +135,7 @@ def test_a_key_pair_may_be_a_certificate(site: OrchestrationHarness) -> None:
 
 
 def test_malformed_templates_return_400(site: OrchestrationHarness) -> None:
-    definition: dict[str, Any] = for_test()
+    definition: dict[str, Any] = heat_test_resource()
     deep: Any = "x"
     for _ in range(100):
         deep = [deep]
@@ -143,7 +143,7 @@ def test_malformed_templates_return_400(site: OrchestrationHarness) -> None:
         template_of(one={**definition, "properties": {"value": {"str_split": [",", "a", {}]}}}),
         template_of(one={**definition, "properties": {"value": deep}}),
         template_of(one={**definition, "properties": {"value": {"map_replace": [1, 2]}}}),
-        template_of(one=for_test(wait_secs=1e999)),
+        template_of(one=heat_test_resource(wait_secs=1e999)),
         {**template_of(one=definition), "parameters": {"p": {"type": "number", "default": "inf"}}},
         {**template_of(one=definition), "parameters": {"p": {"type": "string", "constraints": 5}}},
         {**template_of(one=definition), "outputs": {"o": 5}},
@@ -159,7 +159,7 @@ def test_malformed_templates_return_400(site: OrchestrationHarness) -> None:
 
 def test_immutable_parameter_cannot_be_updated(site: OrchestrationHarness) -> None:
     """Other parameters can still change."""
-    template = template_of(one=for_test())
+    template = template_of(one=heat_test_resource())
     template["parameters"] = {
         "a": {"type": "string", "immutable": True},
         "b": {"type": "string"},
@@ -173,7 +173,7 @@ def test_immutable_parameter_cannot_be_updated(site: OrchestrationHarness) -> No
 def test_misspelt_attribute_is_rejected_with_a_suggestion(site: OrchestrationHarness) -> None:
     """This covers outputs, properties and the outputs of nested templates."""
     server = resource("OS::Neutron::Net")
-    inner = json.dumps(template_of({"word": "a"}, one=for_test()))
+    inner = json.dumps(template_of({"word": "a"}, one=heat_test_resource()))
     for attribute_path, suggestion in ((["net", "statsu"], "status"), (["inner", "wrod"], "word")):
         for template in (
             template_of(
@@ -182,7 +182,7 @@ def test_misspelt_attribute_is_rejected_with_a_suggestion(site: OrchestrationHar
             template_of(
                 net=server,
                 inner={"type": "inner.yaml"},
-                two=for_test(value={"get_attr": attribute_path}),
+                two=heat_test_resource(value={"get_attr": attribute_path}),
             ),
         ):
             body = {"template": template, "files": {"inner.yaml": inner}}
@@ -194,13 +194,13 @@ def test_misspelt_attribute_is_rejected_with_a_suggestion(site: OrchestrationHar
 
 def test_restore_makes_the_requester_the_stack_owner(site: OrchestrationHarness) -> None:
     """The snapshot's template must not run with the previous owner's rights."""
-    body = {"stack_name": "one", "template": template_of(one=for_test())}
+    body = {"stack_name": "one", "template": template_of(one=heat_test_resource())}
     assert site.stack("POST", "/stacks", body, who="demo:admin").status == 201
     site.finish()
     path = f"{site.path()}/snapshots"
     snapshot_id = site.stack("POST", path, {}, who="demo:admin").body["id"]
     site.finish()
-    site.change(template_of(one=for_test(value="b")))
+    site.change(template_of(one=heat_test_resource(value="b")))
     assert site.show_stack()["stack_owner"] == "demo"
     assert site.stack("POST", f"{path}/{snapshot_id}/restore", who="demo:admin").status == 202
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
@@ -210,10 +210,10 @@ def test_restore_makes_the_requester_the_stack_owner(site: OrchestrationHarness)
 def test_nested_stacks_hide_the_parent_hidden_values(site: OrchestrationHarness) -> None:
     """The value appears in their templates, parameters and service errors."""
     word, secret = {"get_param": "word"}, "sekrit-word"
-    inner = template_of(one=for_test(value={"get_param": "given"}))
+    inner = template_of(one=heat_test_resource(value={"get_param": "given"}))
     inner["parameters"] = {"given": {"type": "string"}}
     file = {"type": "inner.yaml", "properties": {"given": word}}
-    group = resource("OS::Heat::ResourceGroup", resource_def=for_test(value=word))
+    group = resource("OS::Heat::ResourceGroup", resource_def=heat_test_resource(value=word))
     template = template_of(
         file=file,
         group=resource("OS::Heat::ResourceGroup", resource_def=group),
@@ -255,12 +255,12 @@ def test_access_rules_cannot_be_bypassed_through_a_stack(site: OrchestrationHarn
             on_behalf(PROJECTS["demo"], "u"), access_limited=is_ruled
         )
         context = RequestContext(site.stackd.policy, identity)
-        _, response = site.run(site.service.apps.ask(context, "GET", path))
+        _, response = site.run(site.service.apps.request(context, "GET", path))
         assert ("token=" in str(response)) != is_ruled
-        status, _ = site.run(site.service.apps.ask(context, "PUT", f"{path}/preview", body))
+        status, _ = site.run(site.service.apps.request(context, "PUT", f"{path}/preview", body))
         assert status == (200 if is_ruled else 400)
         converge_body = {"template": template_of(), "converge": True}
         status, _ = site.run(
-            site.service.apps.ask(context, "PUT", f"{path}/preview", converge_body)
+            site.service.apps.request(context, "PUT", f"{path}/preview", converge_body)
         )
         assert status == (403 if is_ruled else 200)

@@ -12,9 +12,9 @@ from stackd.db import stacks
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 
@@ -29,9 +29,9 @@ def test_rollback_keeps_resources_that_were_to_be_replaced(site: OrchestrationHa
 
     def template(description: str, *, fail: bool) -> dict[str, Any]:
         disk = resource("OS::Cinder::Volume", size=1, metadata={"a": description})
-        replaceable = for_test(value=description, update_replace=fail)
+        replaceable = heat_test_resource(value=description, update_replace=fail)
         return template_of(
-            disk=disk, thing=replaceable, last=for_test(["disk", "thing"], fail=fail)
+            disk=disk, thing=replaceable, last=heat_test_resource(["disk", "thing"], fail=fail)
         )
 
     site.make(template("a", fail=False), disable_rollback=False)
@@ -47,7 +47,9 @@ def test_waiting_update_can_be_cancelled_immediately(site: OrchestrationHarness)
 
     def template(count: int) -> dict[str, Any]:
         wait = resource("OS::Heat::WaitCondition", handle=reference, timeout=3000, count=count)
-        return template_of(handle=handle, wait=wait, last=for_test("wait", value=str(count)))
+        return template_of(
+            handle=handle, wait=wait, last=heat_test_resource("wait", value=str(count))
+        )
 
     site.make(template(0))
     site.stack("PUT", site.path(), {"template": template(1)})
@@ -64,15 +66,17 @@ def test_waiting_update_can_be_cancelled_immediately(site: OrchestrationHarness)
 
 def test_last_of_several_updates_wins(site: OrchestrationHarness) -> None:
     """Updates do not wait for each other, and a failure rolls back past all of them."""
-    site.make(template_of(a=for_test(value="1")), disable_rollback=False)
-    for value, more in (("2", {"b": slow(3000)}), ("3", {"c": for_test()})):
-        body = {"template": template_of(a=for_test(value=value), **more)}
+    site.make(template_of(a=heat_test_resource(value="1")), disable_rollback=False)
+    for value, more in (("2", {"b": slow_resource(3000)}), ("3", {"c": heat_test_resource()})):
+        body = {"template": template_of(a=heat_test_resource(value=value), **more)}
         assert site.stack("PUT", site.path(), body).status == 202
         site.look()
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
     assert site.resources().keys() == {"a", "c"}
-    for more in ({"d": slow(3000)}, {"e": for_test(fail=True)}):
-        site.stack("PUT", site.path(), {"template": template_of(a=for_test(value="4"), **more)})
+    for more in ({"d": slow_resource(3000)}, {"e": heat_test_resource(fail=True)}):
+        site.stack(
+            "PUT", site.path(), {"template": template_of(a=heat_test_resource(value="4"), **more)}
+        )
         site.look()
     assert site.made()["stack_status"] == "ROLLBACK_COMPLETE"
     resource_rows = site.resources()
@@ -88,7 +92,7 @@ def test_rollback_returns_the_port_to_the_original_server(site: OrchestrationHar
         networks = [{"port": {"get_resource": "port"}}]
         properties = {"flavor": "f1", "image": IMAGE, "user_data": user_data, "networks": networks}
         server = resource("OS::Nova::Server", **properties)
-        return template_of(port=port, server=server, last=for_test("server", fail=fail))
+        return template_of(port=port, server=server, last=heat_test_resource("server", fail=fail))
 
     site.make(template("a", fail=False), disable_rollback=False)
     before = physical(site)
@@ -171,7 +175,7 @@ def test_unusable_stored_template_fails_the_stack(
         async with site.database.write() as db:
             await rows.update(db, stacks.TABLE, row["id"], {"definition": definition})
 
-    template = template_of(one={**for_test(), "condition": "c1999"})
+    template = template_of(one={**heat_test_resource(), "condition": "c1999"})
     template["conditions"] = {"c1999": {"equals": ["a", "a"]}}
     body = {"stack_name": "one", "template": template}
     assert site.stack("POST", "/stacks", body).status == 201

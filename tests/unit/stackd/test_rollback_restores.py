@@ -13,9 +13,9 @@ import pytest
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 from tests.unit.stackd.test_restoration import cancel, volumes_of
@@ -52,10 +52,10 @@ def test_rollback_after_a_cancelled_update(
     """The cancelled update's volume is in use. The replaced one stays until a success."""
     site.make(version(0, is_within))
     original = volumes_of(site)
-    begin(site, version(1, is_within, slow=slow(50)))
+    begin(site, version(1, is_within, slow=slow_resource(50)))
     assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
     contents, disks = _write(site, "used"), _disks(site)
-    begin(site, version(last, is_within, slow=slow(50), more=slow(50)))
+    begin(site, version(last, is_within, slow=slow_resource(50), more=slow_resource(50)))
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
     assert (_words(site), volumes_of(site)) == (contents, disks | original)
 
@@ -64,19 +64,19 @@ def test_rollback_after_a_cancelled_update(
 def test_rollback_after_a_superseded_update(site: OrchestrationHarness, is_within: bool) -> None:
     site.make(version(0, is_within), disable_rollback=False)
     contents, disks = _write(site, "used"), _disks(site)
-    begin(site, version(1, is_within, slow=slow(50)))
-    failed = site.change(version(2, is_within, bad=for_test("disk", fail=True)))
+    begin(site, version(1, is_within, slow=slow_resource(50)))
+    failed = site.change(version(2, is_within, bad=heat_test_resource("disk", fail=True)))
     assert failed["stack_status"] == "ROLLBACK_COMPLETE"
     assert (_words(site), volumes_of(site)) == (contents, disks)
 
 
 def test_nested_stack_stops_a_cancelled_update(site: OrchestrationHarness) -> None:
     """If it continued while waiting for its rollback, it would delete its volume."""
-    first = slow(50, action="update", value="a")
+    first = slow_resource(50, action="update", value="a")
     site.make(template_of(first=first, it=around(disk=DISK) | {"depends_on": "first"}))
     contents = _write(site, "used")
-    other = around(wait=slow(5), disk=resource(DISK["type"], "wait", size=1, image=IMAGE))
-    begin(site, template_of(first=for_test(value="b"), it=other))
+    other = around(wait=slow_resource(5), disk=resource(DISK["type"], "wait", size=1, image=IMAGE))
+    begin(site, template_of(first=heat_test_resource(value="b"), it=other))
     assert (cancel(site, "cancel_update"), _words(site)) == ("ROLLBACK_COMPLETE", contents)
 
 
@@ -86,6 +86,6 @@ def test_rollback_restores_the_volume_of_a_completed_nested_stack(
     site.make(version(0, is_within=True), disable_rollback=False)
     contents = _write(site, "used")
     disks, template = _disks(site), version(1, is_within=True)
-    template["resources"]["bad"] = for_test("it", fail=True)
+    template["resources"]["bad"] = heat_test_resource("it", fail=True)
     assert site.change(template)["stack_status"] == "ROLLBACK_COMPLETE"
     assert (_words(site), volumes_of(site)) == (contents, disks)

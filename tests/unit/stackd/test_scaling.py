@@ -7,9 +7,9 @@ from typing import Any
 
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 
@@ -17,7 +17,7 @@ from tests.support.orchestration_harness import (
 def group_of(**more: Any) -> dict[str, Any]:
     """Return a template with a group and a policy that grows it by one."""
     sizes = {"min_size": 1, "max_size": 3, "desired_capacity": 1}
-    group = resource("OS::Heat::AutoScalingGroup", **sizes, resource=for_test(**more))
+    group = resource("OS::Heat::AutoScalingGroup", **sizes, resource=heat_test_resource(**more))
     policy = {"adjustment_type": "change_in_capacity", "scaling_adjustment": 1}
     policy["auto_scaling_group_id"] = {"get_resource": "group"}
     return template_of(
@@ -35,7 +35,7 @@ def signal(site: OrchestrationHarness, path: str) -> int:
 def test_failed_scaling_reverts_to_the_previous_size(site: OrchestrationHarness) -> None:
     """Other resources are unaffected, and the next signal starts from that size."""
     template = group_of(fail="%index%")
-    template["resources"]["keep"] = for_test()
+    template["resources"]["keep"] = heat_test_resource()
     site.make(template, disable_rollback=False)
     original_id = site.resources()["keep"]["physical_resource_id"]
     for _ in range(2):
@@ -48,7 +48,7 @@ def test_failed_scaling_reverts_to_the_previous_size(site: OrchestrationHarness)
 def test_signal_does_not_revive_a_stack_being_deleted(site: OrchestrationHarness) -> None:
     """This holds during the parent's deletion and after that has failed."""
     inner = json.dumps(group_of())
-    last = slow(120, action="delete", depends_on="inner")
+    last = slow_resource(120, action="delete", depends_on="inner")
     site.make(
         template_of(inner={"type": "inner.yaml"}, last=last),
         files={"inner.yaml": inner},

@@ -6,12 +6,12 @@ import base64
 from typing import Any
 
 from stackd.resources.registry import RESOURCE_TYPES
-from stackd.template.definition import CONSOLES
+from stackd.template.definition import CONSOLE_URLS
 from stackd.template.user_data import as_script
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -224,11 +224,12 @@ def test_each_type_provides_all_declared_attributes(site: OrchestrationHarness) 
             address=resource("OS::Neutron::FloatingIP", floating_network=outside),
             disk=resource("OS::Cinder::Volume", size=1),
             server=server(),
-            last=for_test(),
+            last=heat_test_resource(),
         )
     )
     missing = {
-        name: set(RESOURCE_TYPES[row["resource_type"]].attributes) - {*row["attributes"], CONSOLES}
+        name: set(RESOURCE_TYPES[row["resource_type"]].attributes)
+        - {*row["attributes"], CONSOLE_URLS}
         for name, row in site.resources().items()
     }
     assert {

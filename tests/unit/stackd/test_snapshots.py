@@ -10,9 +10,9 @@ import pytest
 from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
-    slow,
+    slow_resource,
     template_of,
 )
 from tests.unit.stackd.test_neighbours import Away
@@ -25,7 +25,7 @@ def test_restore_returns_the_stack_to_its_snapshot(site: OrchestrationHarness) -
         resource("OS::Nova::Server", **properties),
         resource("OS::Cinder::Volume", size=1),
     )
-    site.make(template_of(server=server, disk=disk, word=for_test(value="a")))
+    site.make(template_of(server=server, disk=disk, word=heat_test_resource(value="a")))
     before = site.resources()
     reply = site.stack("POST", f"{site.path()}/snapshots", {"name": "first"})
     assert reply.status == 200, reply
@@ -33,7 +33,9 @@ def test_restore_returns_the_stack_to_its_snapshot(site: OrchestrationHarness) -
     assert site.made()["stack_status"] == "SNAPSHOT_COMPLETE"
     snapshot = site.stack("GET", path).body["snapshot"]
     assert (snapshot["name"], snapshot["status"]) == ("first", "COMPLETE")
-    site.change(template_of(server=server, word=for_test(value="b"), more=for_test()))
+    site.change(
+        template_of(server=server, word=heat_test_resource(value="b"), more=heat_test_resource())
+    )
     assert site.stack("POST", f"{path}/restore").status == 202
     restored = site.made()
     assert restored["stack_status"] == "RESTORE_COMPLETE", restored["stack_status_reason"]
@@ -252,8 +254,10 @@ def test_restore_brings_back_group_membership(site: OrchestrationHarness) -> Non
 
 def test_interrupted_snapshot_leaves_no_backup(site: OrchestrationHarness) -> None:
     """A nested stack must not continue the snapshot while its parent is being deleted."""
-    inner = template_of(first=slow(5, action="snapshot"), disk=DISK | {"depends_on": "first"})
-    last = slow(60, action="delete", depends_on="inner")
+    inner = template_of(
+        first=slow_resource(5, action="snapshot"), disk=DISK | {"depends_on": "first"}
+    )
+    last = slow_resource(60, action="delete", depends_on="inner")
     site.make(template_of(inner=resource("OS::Heat::Stack", template=json.dumps(inner)), last=last))
     assert site.stack("POST", f"{site.path()}/snapshots", {}).status == 200
     site.look()
@@ -317,7 +321,7 @@ def test_snapshot_fails_if_a_service_never_responds(
 
 def test_snapshot_fails_if_the_stack_owner_has_left(site: OrchestrationHarness) -> None:
     """Deleting the failed snapshot removes the backups that it created."""
-    site.make(template_of(disk=DISK, last=slow(50, action="snapshot")))
+    site.make(template_of(disk=DISK, last=slow_resource(50, action="snapshot")))
     snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]
     site.look()
     site.left.add(site.row()["user_id"])

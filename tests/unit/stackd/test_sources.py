@@ -10,14 +10,14 @@ import pytest
 
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     store_template,
     template_of,
 )
 from tests.support.web_server import WebServer
 
-LEAF = json.dumps(template_of({"word": "leaf"}, a=for_test())).encode()
+LEAF = json.dumps(template_of({"word": "leaf"}, a=heat_test_resource())).encode()
 
 
 @pytest.fixture
@@ -86,7 +86,7 @@ def test_files_are_loaded_from_a_container(site: OrchestrationHarness) -> None:
 def test_a_container_may_have_folders_and_empty_files(site: OrchestrationHarness) -> None:
     for name in ("folder/", "empty.txt"):
         store_template(site, "other", b"", name)
-    body = {"template": template_of({"it": {"get_file": "empty.txt"}}, a=for_test())}
+    body = {"template": template_of({"it": {"get_file": "empty.txt"}}, a=heat_test_resource())}
     reply = site.stack("POST", "/validate", {**body, "files_container": "other-box"}, who="other")
     assert reply.status == 200, reply
 

@@ -12,7 +12,7 @@ from stackd.db import stacks
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -306,9 +306,9 @@ def test_json_parameter_is_shown_as_json(site: OrchestrationHarness) -> None:
 
 def test_failure_reason_is_not_carried_into_later_operations(site: OrchestrationHarness) -> None:
     """This covers both the next update and the deletion."""
-    site.make(template_of(one=for_test(value="a")))
+    site.make(template_of(one=heat_test_resource(value="a")))
     for value in "bc":
-        stack = site.change(template_of(one=for_test(value=value, fail=True)))
+        stack = site.change(template_of(one=heat_test_resource(value=value, fail=True)))
         assert stack["stack_status"] == "UPDATE_FAILED"
     site.delete()
     events = site.stack("GET", f"{site.path()}/events").body["events"]

@@ -9,7 +9,7 @@ import pytest
 from stackd import quota
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -20,7 +20,7 @@ def test_template_storage_is_limited_per_project(
 ) -> None:
     """Stacks, updates, snapshots and change sets all count, and deletion frees space."""
     monkeypatch.setattr(quota, "QUOTA_BYTES", 20_000)
-    template, files = template_of(one=for_test()), {"long": "x" * 6000}
+    template, files = template_of(one=heat_test_resource()), {"long": "x" * 6000}
     body = {"template": template, "files": files}
     site.make(template, files=files)
     refused = site.stack(

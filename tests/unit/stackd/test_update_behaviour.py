@@ -15,7 +15,7 @@ from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     call_service,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -150,7 +150,7 @@ def test_late_unsupported_value_leaves_the_resource_alone(
     site.make(template_of(disk=DISK))
     volumes, backup = volumes_of(site), {"get_attr": ["source", "output"]}
     restored = resource("OS::Cinder::Volume", size=1, backup_id=backup)
-    stack = site.change(template_of(disk=restored, source=for_test()))
+    stack = site.change(template_of(disk=restored, source=heat_test_resource()))
     assert stack["stack_status"] == "UPDATE_FAILED"
     assert "backup_id of disk" in stack["stack_status_reason"]
     assert site.resources()["disk"]["resource_status"] == "CREATE_COMPLETE"

@@ -11,7 +11,7 @@ from stackd.resources import unsupported
 from stackd.resources.registry import RESOURCE_TYPES
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
-    for_test,
+    heat_test_resource,
     resource,
     template_of,
 )
@@ -29,7 +29,9 @@ def judged(site: OrchestrationHarness, path: str, template: Any, **more: Any) ->
 def using(definition: Any, **more: Any) -> dict[str, Any]:
     """Return a template in which a resource and an output read from `definition`."""
     attribute = {"get_attr": ["one", "vip", "port_id"]}
-    return template_of({"port": attribute}, one=definition, user=for_test(value=attribute), **more)
+    return template_of(
+        {"port": attribute}, one=definition, user=heat_test_resource(value=attribute), **more
+    )
 
 
 def test_missing_service_error_can_be_ignored(
@@ -65,7 +67,10 @@ def test_valid_but_uncreatable_resource_gives_a_warning(
 def test_ignoring_errors_still_validates_everything_else(site: OrchestrationHarness) -> None:
     """This covers other resources, unknown types and nested templates."""
     queue = resource("OS::Zaqar::Queue")
-    for wrong, words in ((for_test(valeu=1), "mean value"), (resource("OS::Zaqar::Q"), "found")):
+    for wrong, words in (
+        (heat_test_resource(valeu=1), "mean value"),
+        (resource("OS::Zaqar::Q"), "found"),
+    ):
         status, text = judged(site, IGNORING, using(queue, wrong=wrong))
         assert (status, words in text) == (400, True)
     outer, files = template_of(a=resource("in.yaml")), {"in.yaml": json.dumps(using(queue))}
@@ -82,7 +87,7 @@ def test_cloudformation_validation_rejects_instead_of_warning(site: Orchestratio
 
 
 def test_no_type_is_both_supported_and_unsupported() -> None:
-    assert not RESOURCE_TYPES.keys() & {*unsupported.SERVICES, *unsupported.OTHERS}
+    assert not RESOURCE_TYPES.keys() & {*unsupported.SERVICES, *unsupported.STANDALONE_TYPES}
 
 
 def test_validation_reports_all_parameter_details(site: OrchestrationHarness) -> None:
@@ -102,7 +107,9 @@ def test_validation_reports_all_parameter_details(site: OrchestrationHarness) ->
 
 def test_output_must_reference_an_existing_resource(site: OrchestrationHarness) -> None:
     attribute = {"get_attr": ["frist", "output"]}
-    status, reason = judged(site, "/stacks", template_of({"word": attribute}, first=for_test()))
+    status, reason = judged(
+        site, "/stacks", template_of({"word": attribute}, first=heat_test_resource())
+    )
     assert status == 400
     assert reason.startswith("outputs.word")
     assert "did you mean first" in reason

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from core.errors import NotFound
-from sim.block.crash import SMALL, in_virtual_time
+from sim.block.crash import SMALL_TUNING, in_virtual_time
 from sim.block.crash_store import CrashObjects
 from sim.env import SimEnv
 from volume.context import create_context
@@ -90,7 +90,7 @@ async def end(volumes: StoreVolumes) -> None:
 
 async def freeze(env: SimEnv, late: Late, steps: int) -> bool:
     objects = Freezing()
-    volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL))
+    volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL_TUNING))
     await volumes.create("v", 4 * B)
     disk = await volumes.attach("v", "user")
     await disk.write(0, b"a" * B, durable=True)
@@ -156,7 +156,7 @@ def owner_beside(steps: int) -> str:
 
     async def work(env: SimEnv) -> None:
         objects = Freezing()
-        volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL))
+        volumes = StoreVolumes(create_context(env, objects, MemoryKeys(env), SMALL_TUNING))
         await volumes.create("v", 4 * B)
         await (await volumes.attach("v", "before")).close()
         objects.left = steps

@@ -19,7 +19,7 @@ from volume.keys import MemoryKeys
 from volume.manager import volumes_on
 from volume.objects import ACCOUNT
 from volume.state import encode_state
-from volume.tuning import STANDARD
+from volume.tuning import DEFAULT_TUNING
 
 GIB_BLOCKS = (1 << 30) // BLOCK_BYTES
 
@@ -51,7 +51,7 @@ def test_4_kib_extents_take_four_bytes_each() -> None:
 @pytest.mark.slow
 def test_write_amplification_stays_below_2_5() -> None:
     """The writes are uniformly random on a full volume, at the default fill ratio."""
-    tuning = STANDARD._replace(batch_blocks=64, collect_min_blocks=64, check_every=1)
+    tuning = DEFAULT_TUNING._replace(batch_blocks=64, collect_min_blocks=64, check_every=1)
     figures = amplification(8192, 4, tuning=tuning)
     assert figures.fullness > tuning.full_ratio - 0.02
     assert figures.amplification <= 2.5

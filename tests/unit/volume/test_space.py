@@ -14,7 +14,7 @@ from core.errors import NotFound
 from core.real import RealEnv
 from store.record import ListQuery
 from store.repair.throttle import Throttle
-from store.sweep.orphans import Orphans
+from store.sweep.orphans import OrphanSweep
 from tests.contract.test_volumes import SMALL
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES, LocalCluster
@@ -25,7 +25,7 @@ from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes, volumes_on
 from volume.objects import ACCOUNT
-from volume.state import State, changed
+from volume.state import VolumeState, next_state
 
 B = BLOCK_BYTES
 
@@ -173,8 +173,8 @@ def test_stalled_clone_of_a_purged_parent_fails_cleanly() -> None:
         await volumes.delete("v")
         assert await containers(store) == ["c", "v"]
 
-        def aged(state: State) -> State:
-            return changed(state, pins=tuple(replace(pin, created_us=0) for pin in state.pins))
+        def aged(state: VolumeState) -> VolumeState:
+            return next_state(state, pins=tuple(replace(pin, created_us=0) for pin in state.pins))
 
         await states.change("v", aged)
         await removal.purge(volumes._context, "v")
@@ -200,9 +200,9 @@ def test_moved_blocks_are_not_reported_as_changed() -> None:
         for block in range(0, 128, 2):
             await disk.write(block * B, b"y" * B)
         await disk.flush()
-        moved = disk.upkeep.moved_blocks
-        await disk.upkeep.collect_all()
-        assert disk.upkeep.moved_blocks > moved
+        moved = disk.maintenance.moved_blocks
+        await disk.maintenance.collect_all()
+        assert disk.maintenance.moved_blocks > moved
         changed = [
             extent for extent in await disk.changed(first.position, 0, 128 * B) if extent.data
         ]
@@ -367,7 +367,7 @@ def test_fsck_and_orphan_sweep_handle_the_volume_account(tmp_path: Path) -> None
             local.store.reaper._queue.clear()
             await repair(local)
             for _ in range(3):
-                await Orphans(local.cluster, Throttle(1e12)).one_pass()
+                await OrphanSweep(local.cluster, Throttle(1e12)).run_pass()
             checker = Checker(local.cluster, lambda *_: None, deep=True, again_s=0.02)
             report = await checker.run()
             assert report.findings == [], report.findings
@@ -387,8 +387,8 @@ def test_many_small_entries_are_merged() -> None:
         order = random.Random(1).sample(range(512), 200)
         for block in order:
             await disk.write(block * B, bytes([block % 251 + 1]) * B, durable=True)
-        await disk.upkeep.idle()
-        await disk.upkeep.collect_all()
+        await disk.maintenance.wait_idle()
+        await disk.maintenance.collect_all()
         left = sum(name.startswith("log/") for name in await objects(store))
         assert left < 60
         for block in order:
@@ -411,7 +411,7 @@ def test_dead_single_block_entries_are_deleted_when_idle() -> None:
         disk = await volumes.attach("v", "test")
         for turn in range(100):
             await disk.write(0, bytes([turn + 1]) * B, durable=True)
-        await disk.upkeep.checkpoint()
+        await disk.maintenance.checkpoint()
         assert len(await objects(store)) > 100
         await asyncio.sleep(3)
         assert len(await objects(store)) < 10

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from core.errors import Bug, Corrupt, Full, Unavailable, UnknownOutcome
-from sim.block.crash import SMALL, in_virtual_time
+from sim.block.crash import SMALL_TUNING, in_virtual_time
 from sim.block.crash_store import CrashObjects
 from sim.env import SimEnv
 from volume.context import create_context
@@ -20,10 +20,10 @@ from volume.disk import LogDisk
 from volume.keys import MemoryKeys
 from volume.log import CATCH_UP_DELAY_S
 from volume.manager import StoreVolumes
-from volume.objects import Piece
+from volume.objects import VolumeObject
 from volume.removal import UNFINISHED_S
 from volume.state import decode_state
-from volume.writer import LONE_WRITES
+from volume.writer import SYNC_WRITES_MIN
 
 B = BLOCK_BYTES
 
@@ -54,11 +54,11 @@ class Moody(CrashObjects):
             raise self.error
         await super().add(volume, name, body, mark, stored)
 
-    def local_reader(self, piece: Piece) -> None:
+    def local_reader(self, piece: VolumeObject) -> None:
         """Return None, as if the store were on other machines."""
         del piece
 
-    async def read(self, piece: Piece, start: int, length: int) -> bytes | memoryview:
+    async def read(self, piece: VolumeObject, start: int, length: int) -> bytes | memoryview:
         self.reads += 1
         await asyncio.sleep(self.read_s)
         return await super().read(piece, start, length)
@@ -69,7 +69,7 @@ def on_moody(work: Callable[[Moody, StoreVolumes], Awaitable[None]], **tuning: A
 
     async def run(env: SimEnv) -> None:
         volumes = StoreVolumes(
-            create_context(env, objects, MemoryKeys(env), SMALL._replace(**tuning))
+            create_context(env, objects, MemoryKeys(env), SMALL_TUNING._replace(**tuning))
         )
         await volumes.create("v", 64 * B)
         await work(objects, volumes)
@@ -155,7 +155,7 @@ def test_writers_wait_while_too_much_is_buffered() -> None:
 
         pouring = asyncio.create_task(pour())
         await asyncio.sleep(2)
-        assert accepted <= (SMALL.window + 2) * SMALL.batch_blocks
+        assert accepted <= (SMALL_TUNING.window + 2) * SMALL_TUNING.batch_blocks
         objects.error = None
         await pouring
         await disk.flush()
@@ -169,7 +169,7 @@ def test_writes_are_sent_early_for_a_client_that_always_flushes() -> None:
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
-        for number in range(LONE_WRITES):
+        for number in range(SYNC_WRITES_MIN):
             await disk.write(number * B, b"a" * B, durable=True)
         assert not disk.log.busy
         await disk.write(0, b"b" * B)
@@ -195,7 +195,7 @@ def test_always_flushing_client_is_acknowledged_when_durable() -> None:
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         disk = await volumes.attach("v", "test")
         outcomes: list[bool] = []
-        for number in range(LONE_WRITES):
+        for number in range(SYNC_WRITES_MIN):
             assert disk.try_write(number * B, b"a" * B, outcomes.append) == WriteAcceptance.YES
             assert not disk.flushed()
             await disk.flush()
@@ -276,7 +276,7 @@ def test_failed_checkpoint_is_covered_by_the_next() -> None:
             await disk.write(number * B, bytes([number]) * B, durable=True)
         objects.error = None
         await disk.write(0, b"x" * B, durable=True)
-        await disk.upkeep.idle()
+        await disk.maintenance.wait_idle()
         assert (await volumes._load("v")).state.newest.position > 30
         disk.abandon()
         disk = await volumes.attach("v", "test")
@@ -312,8 +312,8 @@ def test_stale_attachment_is_fenced_on_a_much_later_write() -> None:
         new = await volumes.attach("v", "two")
         for number in range(60):
             await new.write(number * B, b"b" * B, durable=True)
-        await new.upkeep.idle()
-        await new.upkeep.collect_all()
+        await new.maintenance.wait_idle()
+        await new.maintenance.collect_all()
         await old.write(0, b"c" * B)
         with pytest.raises(Fenced):
             await old.flush()
@@ -410,8 +410,8 @@ def test_stale_attachment_reading_collected_data_is_fenced() -> None:
         new = await volumes.attach("v", "two")
         for number in range(60):
             await new.write(number * B, b"b" * B, durable=True)
-        await new.upkeep.idle()
-        await new.upkeep.collect_all()
+        await new.maintenance.wait_idle()
+        await new.maintenance.collect_all()
         with pytest.raises(Fenced):
             await old.read(0, 64 * B)
         assert await new.read(0, 60 * B) == b"b" * 60 * B
@@ -457,7 +457,7 @@ def test_pin_of_an_unfinished_clone_is_dropped() -> None:
         assert pin_ids() == {"s", "real", "half"}
         await asyncio.sleep(2 * UNFINISHED_S)
         disk = await volumes.attach("v", "test")
-        await disk.upkeep.idle()
+        await disk.maintenance.wait_idle()
         assert pin_ids() == {"s", "real"}
 
     on_moody(work)
@@ -492,7 +492,7 @@ def test_collector_yields_most_of_the_time_to_writers() -> None:
         await disk.flush()
         loop = asyncio.get_running_loop()
         began_s = loop.time()
-        collecting = asyncio.create_task(disk.upkeep.idle())
+        collecting = asyncio.create_task(disk.maintenance.wait_idle())
         while not collecting.done():
             if writing:
                 await disk.write(63 * B, b"b" * B, durable=True)

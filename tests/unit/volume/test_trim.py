@@ -18,7 +18,7 @@ from volume.contract import Disk
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes, volumes_on
 from volume.objects import ACCOUNT
-from volume.tuning import MIB, STANDARD
+from volume.tuning import DEFAULT_TUNING, MIB
 
 IDLE_S = 10
 
@@ -29,7 +29,7 @@ class Site:
     def __init__(self, world: World) -> None:
         env = world.env()
         self.store = MemoryStore(env.wall_us, POLICIES)
-        self.volumes: StoreVolumes = volumes_on(env, self.store, MemoryKeys(env), STANDARD)
+        self.volumes: StoreVolumes = volumes_on(env, self.store, MemoryKeys(env), DEFAULT_TUNING)
 
     async def filled_disk(self, size_mib: int) -> Disk:
         await self.volumes.create("volume", 1024 * MIB)
