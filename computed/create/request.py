@@ -529,7 +529,7 @@ PASSWORD_CHARS = 12
 def generate_password(service: Service) -> str:
     """Return a random password."""
     random_bytes = service.env.random_bytes(PASSWORD_CHARS)
-    return "".join(ALPHABET[byte % len(PASSWORD_ALPHABET)] for byte in random_bytes)
+    return "".join(ALPHABET[byte % len(ALPHABET)] for byte in random_bytes)
 
 
 async def create_queued_image(

@@ -31,7 +31,7 @@ def test_a_record_is_one_line_of_json() -> None:
     assert line["message"] == 'a "quoted"\nmessage of ü\x00'
     assert (line["level"], line["logger"]) == ("warning", "ringstack.x")
     assert "error" not in line
-    assert "standard error" in formatted("x", error=True)["error"]
+    assert "what went wrong" in formatted("x", error=True)["error"]
 
 
 def test_access_log_lines_are_batched_and_flushed_soon(capfdbinary: pytest.CaptureFixture) -> None:
