@@ -39,20 +39,20 @@ class Case(NamedTuple):
 # First sequential I/O and reads of a sequentially written volume, then random writes, then reads of
 # the resulting data.
 CASES = (
-    Case("write 1 MiB, 4 at once", "--rw=write --bs=1m --iodepth=4"),
-    Case("read 1 MiB, 4 at once", "--rw=read --bs=1m --iodepth=4"),
-    Case("randread 4k, 1 at once", "--rw=randread --bs=4k --iodepth=1"),
-    Case("randread 4k, 32 at once", "--rw=randread --bs=4k --iodepth=32"),
-    Case("randwrite 4k, 1 at once", "--rw=randwrite --bs=4k --iodepth=1"),
-    Case("randwrite 4k, 32 at once", "--rw=randwrite --bs=4k --iodepth=32"),
+    Case("write 1 MiB, iodepth 4", "--rw=write --bs=1m --iodepth=4"),
+    Case("read 1 MiB, iodepth 4", "--rw=read --bs=1m --iodepth=4"),
+    Case("randread 4k, iodepth 1", "--rw=randread --bs=4k --iodepth=1"),
+    Case("randread 4k, iodepth 32", "--rw=randread --bs=4k --iodepth=32"),
+    Case("randwrite 4k, iodepth 1", "--rw=randwrite --bs=4k --iodepth=1"),
+    Case("randwrite 4k, iodepth 32", "--rw=randwrite --bs=4k --iodepth=32"),
     Case(
-        "randread 70 %, randwrite 30 %, 4k, 8 at once",
+        "randread 70 %, randwrite 30 %, 4k, iodepth 8",
         "--rw=randrw --rwmixread=70 --bs=4k --iodepth=8",
     ),
-    Case("randwrite 4k + fsync, 1 at once", "--rw=randwrite --bs=4k --iodepth=1 --fsync=1"),
-    Case("randwrite 4k + fsync, 32 at once", "--rw=randwrite --bs=4k --iodepth=32 --fsync=1"),
-    Case("then randread 4k, 32 at once", "--rw=randread --bs=4k --iodepth=32"),
-    Case("then read 1 MiB, 4 at once", "--rw=read --bs=1m --iodepth=4"),
+    Case("randwrite 4k + fsync, iodepth 1", "--rw=randwrite --bs=4k --iodepth=1 --fsync=1"),
+    Case("randwrite 4k + fsync, iodepth 32", "--rw=randwrite --bs=4k --iodepth=32 --fsync=1"),
+    Case("then randread 4k, iodepth 32", "--rw=randread --bs=4k --iodepth=32"),
+    Case("then read 1 MiB, iodepth 4", "--rw=read --bs=1m --iodepth=4"),
 )
 
 
@@ -212,7 +212,7 @@ def show(report: BlockReport) -> None:
     ringstack_name = report.lines[0].server
     results = {(line.server, line.case): line for line in report.lines}
     names = list(dict.fromkeys(line.server for line in report.lines))
-    headers = ["case", "/s", "MB/s", "p99 ms", "CPU ms", *(f"to {name}" for name in names[1:])]
+    headers = ["case", "/s", "MB/s", "p99 ms", "CPU ms", *(f"vs. {name}" for name in names[1:])]
     rows = []
     for case in CASES:
         ringstack_line = results[ringstack_name, case.title]

@@ -81,20 +81,24 @@ async def _create_resized_image(cloud: OpenStack, guest_image_id: str, size_gb: 
     attributes = {"name": "bench", "size": size_gb, "imageRef": guest_image_id}
     volume = (await cloud.call("POST", VOLUMES, {"volume": attributes}))["volume"]["id"]
 
-    async def is_(path: str, status: str) -> bool | None:
+    async def has_status(path: str, status: str) -> bool | None:
         body = await cloud.call("GET", path)
         current_status = body.get("volume", body)["status"]
         if current_status == "error":
-            raise Refused("Bench", f"{path} is in error")
+            raise Refused("Bench", f"{path} has status error")
         return True if current_status == status else None
 
     path = f"{VOLUMES}/{volume}"
-    await poll_until(lambda: is_(path, "available"), "a volume of the image", STEP_TIMEOUT_S)
+    await poll_until(
+        lambda: has_status(path, "available"), "volume creation from the image", STEP_TIMEOUT_S
+    )
     upload = {"image_name": "bench", "disk_format": "raw", "container_format": "bare"}
     response = await cloud.call("POST", f"{path}/action", {"os-volume_upload_image": upload})
     image = str(response["os-volume_upload_image"]["image_id"])
-    await poll_until(lambda: is_(f"{IMAGES}/{image}", "active"), "the image", STEP_TIMEOUT_S)
-    await poll_until(lambda: is_(path, "available"), "the volume", STEP_TIMEOUT_S)
+    await poll_until(
+        lambda: has_status(f"{IMAGES}/{image}", "active"), "image activation", STEP_TIMEOUT_S
+    )
+    await poll_until(lambda: has_status(path, "available"), "volume upload", STEP_TIMEOUT_S)
     await cloud.call("DELETE", path)
     return image
 
@@ -122,7 +126,9 @@ async def _boot_and_delete(
     async def active() -> bool | None:
         server = (await cloud.call("GET", path))["server"]
         if server["status"] == "ERROR":
-            raise Refused("Server", str(server.get("fault", {}).get("message", "it is in error")))
+            raise Refused(
+                "Server", str(server.get("fault", {}).get("message", "the server has status ERROR"))
+            )
         return True if server["status"] == "ACTIVE" else None
 
     async def gone() -> bool | None:
@@ -133,11 +139,11 @@ async def _boot_and_delete(
         return None
 
     try:
-        await poll_until(active, "the boot", STEP_TIMEOUT_S)
+        await poll_until(active, "server boot", STEP_TIMEOUT_S)
         booted = time.monotonic()
     finally:
         await cloud.call("DELETE", path)
-    await poll_until(gone, "the deletion", STEP_TIMEOUT_S)
+    await poll_until(gone, "server deletion", STEP_TIMEOUT_S)
     return booted - began, time.monotonic() - booted
 
 
@@ -151,6 +157,4 @@ def show(figures: list[Figure]) -> None:
             f"{figure.image_gb:>7} GB {figure.servers:>8} {figure.boot_p50_s:>8.2f} s "
             f"{figure.boot_max_s:>8.2f} s {figure.both_p50_s:>16.2f} s"
         )
-    print(
-        f"Nova's own gate publishes a median of {NOVA_MEDIAN_S} s for boot + delete, by the same method."
-    )
+    print(f"Nova's CI reports a median of {NOVA_MEDIAN_S} s for boot + delete, by the same method.")

@@ -161,7 +161,7 @@ async def measure(account: Account, *, seconds: float, connections: int) -> list
     finally:
         client.close()
     if not any(result.rate for result in figures):
-        raise Failed("NoAnswers", f"{account.name} answered nothing")
+        raise Failed("NoAnswers", f"{account.name} returned no successful response")
     return figures
 
 
@@ -257,13 +257,13 @@ def bench(env: Env, accounts: list[Account], *, seconds: float, connections: int
     """Measure each service in turn, then offline verification in this process."""
     import uvloop
 
-    async def everybody() -> list[Figure]:
+    async def measure_all() -> list[Figure]:
         results: list[Figure] = []
         for account in accounts:
             results += await measure(account, seconds=seconds, connections=connections)
         return results
 
-    figures = uvloop.run(everybody())
+    figures = uvloop.run(measure_all())
     memory = {account.name: memory_bytes(account.pids) for account in accounts}
     return Report(figures + measure_offline(env), memory)
 

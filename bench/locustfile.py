@@ -51,13 +51,13 @@ class MixedUser(FastHttpUser):
         method: str,
         name: str,
         *,
-        judge: Callable[[Any], str],
+        validate: Callable[[Any], str],
         body: bytes = b"",
         query: Mapping[str, str] | None = None,
     ) -> None:
         """Send a request and record the result.
 
-        `judge` returns an error message for a bad response, or "".
+        `validate` returns an error message for a bad response, or "".
         """
         path, headers = self.build_request(method, name, body, query)
         kind = "LIST" if query else method
@@ -69,7 +69,7 @@ class MixedUser(FastHttpUser):
             name=f"{kind} {self.api}",
             catch_response=True,
         ) as response:
-            problem = judge(response)
+            problem = validate(response)
             if problem:
                 response.failure(problem)
             else:
@@ -80,7 +80,7 @@ class MixedUser(FastHttpUser):
         """Read a popular object."""
         number = KEYS.rank(random.random())
 
-        def judge(response: Any) -> str:
+        def validate(response: Any) -> str:
             if response.status_code == NOT_FOUND:
                 response.request_meta["name"] = f"GET {self.api} (deleted)"
                 return ""
@@ -88,24 +88,24 @@ class MixedUser(FastHttpUser):
                 return f"status {response.status_code}"
             return "" if response.content == key_body(number) else "wrong bytes"
 
-        self.request("GET", key_name(number), judge=judge)
+        self.request("GET", key_name(number), validate=validate)
 
     @task(20)
     def put(self) -> None:
         """Write a popular object."""
         number = KEYS.rank(random.random())
-        self.request("PUT", key_name(number), body=key_body(number), judge=_check_put)
+        self.request("PUT", key_name(number), body=key_body(number), validate=_check_put)
 
     @task(5)
     def list(self) -> None:
         """List a short page from a random position."""
         after = key_name(random.randrange(KEY_COUNT))
-        self.request("GET", "", query=self.listing_query(after), judge=_check_list)
+        self.request("GET", "", query=self.listing_query(after), validate=_check_list)
 
     @task(5)
     def delete(self) -> None:
         """Delete a popular object, which may already be deleted."""
-        self.request("DELETE", key_name(KEYS.rank(random.random())), judge=_check_delete)
+        self.request("DELETE", key_name(KEYS.rank(random.random())), validate=_check_delete)
 
     def listing_query(self, after: str) -> Mapping[str, str]:
         """Return the query parameters for a listing."""

@@ -168,7 +168,7 @@ class ObjectBench:
             for number in range(self._plan.rounds):
                 order = list(workloads) if number % 2 == 0 else list(workloads)[::-1]
                 for target in order:
-                    self._announce(f"{case.title}, {case.connections} at once, {target.name}")
+                    self._announce(f"{case.title}, concurrency {case.connections}, {target.name}")
                     await self._run_round(target, workloads[target], case, totals[target])
             figures += [totals[target].figure(target, case) for target in workloads]
         return figures

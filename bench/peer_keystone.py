@@ -104,10 +104,8 @@ class KeystonePeer(Peer):
             cwd=self.directory,
         )
         if process.returncode:
-            raise Failed(
-                "PeerFailed",
-                f"keystone-manage {arguments[0]}: {failure_reason(process.returncode, process.stderr)}",
-            )
+            reason = failure_reason(process.returncode, process.stderr)
+            raise Failed("PeerFailed", f"keystone-manage {arguments[0]}: {reason}")
 
     def _spawn(self) -> None:
         command = [

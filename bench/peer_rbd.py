@@ -147,5 +147,8 @@ class RbdPeer(Peer):
         deadline = time.monotonic() + START_TIMEOUT_S
         while not socket.exists():
             if time.monotonic() > deadline or self._processes[-1].poll() is not None:
-                raise Unavailable("PeerFailed", f"qemu-nbd does not serve the image ({PLUGIN}?)")
+                raise Unavailable(
+                    "PeerFailed",
+                    f"qemu-nbd did not export the image: check that {PLUGIN} is installed",
+                )
             time.sleep(0.05)

@@ -90,12 +90,12 @@ def show(report: Report) -> None:
             "--scratch.\n"
         )
     if report.verdicts:
-        headers = ["ratio", "through", "ours", "theirs", "ratio", "floor", ""]
+        headers = ["case", "API", "ringstack", "peer", "ratio", "required", ""]
         show_table(
             f"Compared with {report.peer} in this run", headers, verdict_rows(report.verdicts)
         )
     if report.shares:
-        headers = ["share of the machine's limit", "through", "ours", "at most", "part"]
+        headers = ["case and limit", "API", "ringstack", "limit", "share"]
         show_table("Compared with the machine's limits", headers, share_rows(report.shares))
     for target in report.memory:
         rows = figure_rows(report, target)
@@ -160,8 +160,8 @@ def share_rows(results: Sequence[CeilingShare]) -> Rows:
 
 def figure_headers(report: Report, target: str) -> list[str]:
     """Return the column headings of a target's table."""
-    headers = ["case", "at once", "/s", "p50 ms", "p99 ms", "CPU ms"]
-    return headers + (["to peer", "CPU to peer"] if report.peer not in {"", target} else [])
+    headers = ["case", "connections", "/s", "p50 ms", "p99 ms", "CPU ms"]
+    return headers + (["vs. peer", "CPU vs. peer"] if report.peer not in {"", target} else [])
 
 
 def figure_rows(report: Report, target: str) -> Rows:

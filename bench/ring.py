@@ -43,7 +43,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument("--part-power", type=int, default=18)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--peer-python", type=Path, help="a Python that can import swift")
+    parser.add_argument("--peer-python", type=Path, help="Python interpreter with Swift installed")
     options = parser.parse_args(argv)
     report = measure(options.part_power, options.seed, peer_python=options.peer_python)
     if options.json:

@@ -69,7 +69,7 @@ def targets_of(
     pid = installation.supervisor_pid()
     if pid is None:
         raise Failed(
-            "NotRunning", f"the cloud in {installation.data} is not running: `ringstack up`"
+            "NotRunning", f"the cloud in {installation.data} is not running; run `ringstack up`"
         )
     values = local_variables(installation)
     clients: dict[str, tuple[Client, bytes]] = {
@@ -120,7 +120,9 @@ def target_of_endpoint(endpoint: str, pids: list[int], variables: Mapping[str, s
     try:
         access_key, secret = variables["PEER_ACCESS_KEY_ID"], variables["PEER_SECRET_ACCESS_KEY"]
     except KeyError as error:
-        raise Failed("NoCredentials", f"set {error} for the peer") from None
+        raise Failed(
+            "NoCredentials", f"set the environment variable {error} for the peer"
+        ) from None
     client = S3Client(endpoint, access_key, secret, variables.get("PEER_REGION", "us-east-1"))
     return Target(PEER_S3, client, pids, name_mark=b"<Key>")
 

@@ -126,11 +126,11 @@ def verdicts(figures: Figures, targets: Iterable[str], peer: str) -> list[PeerCo
 def shares(figures: Figures, targets: Iterable[str], ceilings: Ceilings) -> list[CeilingShare]:
     """Compare each target with the machine's upper bounds, assuming three replicas."""
     bounds = (
-        ("4 KiB PUTs of synced appends", SMALL_PUT, ceilings.synced_blocks_per_second / REPLICAS),
-        ("4 KiB GETs of a bare server's", SMALL_GET, ceilings.bare_answers_per_second),
-        ("256 MiB PUT of sequential writes", STREAM_IN, ceilings.write_mb_per_second / REPLICAS),
-        ("256 MiB PUT of one core's MD5", STREAM_IN, ceilings.md5_mb_per_second),
-        ("256 MiB GET of cached reads", STREAM_OUT, ceilings.read_mb_per_second),
+        ("4 KiB PUT vs. synced appends", SMALL_PUT, ceilings.synced_blocks_per_second / REPLICAS),
+        ("4 KiB GET vs. bare server", SMALL_GET, ceilings.bare_answers_per_second),
+        ("256 MiB PUT vs. sequential writes", STREAM_IN, ceilings.write_mb_per_second / REPLICAS),
+        ("256 MiB PUT vs. MD5 on one core", STREAM_IN, ceilings.md5_mb_per_second),
+        ("256 MiB GET vs. cached reads", STREAM_OUT, ceilings.read_mb_per_second),
     )
     return [
         CeilingShare(label, target, figures[target, case].rate, bound)

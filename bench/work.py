@@ -113,11 +113,11 @@ class SmallObjectWorkload:
 
     def _check_put(self, number: int, response: Response) -> str | None:
         del number
-        return None if response.status in {200, 201} else f"PUT answered {response.status}"
+        return None if response.status in {200, 201} else f"PUT returned {response.status}"
 
     def _check_get(self, number: int, response: Response) -> str | None:
         if response.status != 200:
-            return f"GET answered {response.status}"
+            return f"GET returned {response.status}"
         if len(response.body) != self._size:
             return "GET returned the wrong length"
         if self._size > COMPARED_BYTES_MAX and number % COMPARED_EVERY:
@@ -127,13 +127,13 @@ class SmallObjectWorkload:
     def _check_head(self, number: int, response: Response) -> str | None:
         del number
         if response.status != 200:
-            return f"HEAD answered {response.status}"
+            return f"HEAD returned {response.status}"
         good = self._length_line in response.head.lower() + b"\r\n"
         return None if good else "HEAD returned the wrong length"
 
     def _check_delete(self, number: int, response: Response) -> str | None:
         del number
-        return None if response.status == 204 else f"DELETE answered {response.status}"
+        return None if response.status == 204 else f"DELETE returned {response.status}"
 
 
 class ListingWorkload:
@@ -159,10 +159,15 @@ class ListingWorkload:
                 seconds=600,
             )
             if stats.errors:
-                raise Failed("NotFilled", f"could not store names to list: {dict(stats.errors)}")
+                raise Failed(
+                    "NotFilled", f"could not store the objects to list: {dict(stats.errors)}"
+                )
         listed = [entry.name for entry in await self._client.list(self._container)]
         if listed != self._names:
-            raise Failed("WrongListing", f"{self._target.name} lists {len(listed)} other names")
+            raise Failed(
+                "WrongListing",
+                f"the listing of {self._target.name} ({len(listed)} names) is incorrect",
+            )
 
     async def round(self, case: Case, seconds: float) -> LoadStats:
         if case.operation == LIST_CHANGED:
@@ -211,7 +216,7 @@ class ListingWorkload:
 
 def _check_stored(number: int, response: Response) -> str | None:
     del number
-    return None if response.status in {200, 201} else f"PUT answered {response.status}"
+    return None if response.status in {200, 201} else f"PUT returned {response.status}"
 
 
 def _check_listed(number: int, response: Response) -> str | None:

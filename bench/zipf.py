@@ -18,7 +18,7 @@ class Zipf:
 
     def __init__(self, count: int, exponent: float = 1.0) -> None:
         if count < 1 or exponent < 0:
-            raise ValueError("a Zipf law needs one rank or more and an exponent of 0 or more")
+            raise ValueError("a Zipf distribution requires count >= 1 and exponent >= 0")
         weights = [float((rank + 1) ** -exponent) for rank in range(count)]
         self._cumulative_weights = list(accumulate(weights))
 

@@ -71,5 +71,5 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(error_response, MICROVERSIONS),
+        conventions=ApiConventions(error_response, MICROVERSIONS),
     )

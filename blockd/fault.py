@@ -39,11 +39,11 @@ def resource_not_found(resource_type: str, name: str) -> Fault:
     return Fault(404, f"{resource_type} {name} could not be found.")
 
 
-def over_quota(resource: str, *, wanted: int, used: int, limit: int) -> Fault:
+def over_quota(resource: str, *, requested: int, used: int, limit: int) -> Fault:
     """Return the 413 Fault for a request that would exceed a quota."""
     return Fault(
         413,
-        f"Requested {resource} exceed the allowed quota: requested {wanted}, used {used}, "
+        f"Requested {resource} exceed the allowed quota: requested {requested}, used {used}, "
         f"limit {limit}.",
         headers=(("Retry-After", "0"),),
     )

@@ -190,7 +190,7 @@ class VolumeAPI:
             if volume["multiattach"] and volume["bootable"]:
                 block_context.allow("volume:multiattach_bootable_volume", of=policy_target(volume))
             row = await attachments.reserve(
-                db, self._service, volume, instance_id=server_id, unmade=True
+                db, self._service, volume, instance_id=server_id, allow_creating=True
             )
         return str(row["id"])
 
@@ -330,7 +330,7 @@ class VolumeAPI:
                 db, self._service, block_context, row, SnapshotEvent.DELETE_BY_SERVICE
             )
         except Refused as error:
-            log.info("snapshot %s stays: %s", snapshot_id, error.message)
+            log.info("snapshot %s was not deleted: %s", snapshot_id, error.message)
 
     async def check_reimage(
         self, db: Connection, context: RequestContext, volume_id: str, image_id: str

@@ -10,4 +10,4 @@ from core.jobs.worker import Worker
 
 def create_worker(service: Service) -> Worker[Service]:
     """Create the block storage job worker for this process."""
-    return Worker(service, job_queue.JOBS, HANDLERS, tidy=messages.purge_expired)
+    return Worker(service, job_queue.JOBS, HANDLERS, purge=messages.purge_expired)

@@ -93,6 +93,6 @@ def check_ownership(installation: Installation) -> None:
         text = (
             "runs the cloud in"
             if is_running
-            else "was running, before an unclean shutdown, the cloud in"
+            else "still owns files after an unclean shutdown of the cloud in"
         )
         raise RootRequired(f"root {text}", installation.data)

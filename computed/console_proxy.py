@@ -65,10 +65,10 @@ class ConsoleProxy:
     """
 
     def __init__(
-        self, service: Service, is_revoked: IsRevoked, *, look_s: float = REVOCATION_POLL_S
+        self, service: Service, is_revoked: IsRevoked, *, poll_s: float = REVOCATION_POLL_S
     ) -> None:
         self._service = service
-        self._is_revoked, self._poll_s = is_revoked, look_s
+        self._is_revoked, self._poll_s = is_revoked, poll_s
         self._connection_counts: Counter[str] = Counter()  # Open connections per token.
 
     async def handle(self, request: Request) -> Response:
@@ -82,7 +82,7 @@ class ConsoleProxy:
                 return websocket.WebSocketUpgrade(relay, "binary")
         except NotFound as error:
             return _response(404, "text/plain", error.message.encode())
-        return _response(403, "text/plain", b"another site's page opens no console")
+        return _response(403, "text/plain", b"cross-origin console connections are not allowed")
 
     async def _relay(self, kind: str, token: str, client: WebSocket) -> None:
         """Relay data between a client and a guest console until either side disconnects."""
@@ -104,7 +104,7 @@ class ConsoleProxy:
                     self._watch_revocation(identity),
                 )
         except RingstackError as error:
-            log.info("a console ends: %s", error.message)
+            log.info("console closed: %s", error.message)
             await client.close(websocket.REFUSED, "the console for this token is not available")
         finally:
             self._connection_counts[token] -= 1

@@ -41,14 +41,14 @@ async def serve(options: argparse.Namespace) -> None:
     names = [name] if options.count == 1 else [f"{name}-{index}" for index in range(options.count)]
     fakes: list[FakeHypervisor] = []
 
-    def holder(server_id: str) -> FakeHypervisor:
+    def hypervisor_of(server_id: str) -> FakeHypervisor:
         for fake in fakes:
             if server_id in fake.machines:
                 return fake
         raise NotFound("NoMachine", "there is no such guest")
 
     link = ServiceLink.to_api(env, installation)
-    rpc_listener = await listen(env, installation, names, AgentRpc(env, holder))
+    rpc_listener = await listen(env, installation, names, AgentRpc(env, hypervisor_of))
     loops: list[Coroutine[Any, Any, None]] = []
     for host_name in names:
         capacity = Capacity(
@@ -87,7 +87,7 @@ def check_permissions(installation: Installation, user: int) -> None:
     """
     installation.config()
     if installation.supervisor_pid() and user not in {0, installation.pid_file.stat().st_uid}:
-        text = f"another user runs the cloud in {installation.data}: call this with `sudo`"
+        text = f"another user runs the cloud in {installation.data}: run this command with `sudo`"
         raise Refused("OfAnother", text)
 
 
@@ -105,7 +105,7 @@ def main() -> None:
     except RingstackError as error:
         parser.exit(1, f"{error.message}\n")
     except PermissionError as error:
-        parser.exit(1, f"{error.filename}: {error.strerror}; call this with `sudo`\n")
+        parser.exit(1, f"{error.filename}: {error.strerror}; run this command with `sudo`\n")
     daemon.run(lambda: serve(options))
 
 

@@ -18,8 +18,8 @@ RETAINED_MAX = 5000
 DELETE_BATCH_SIZE = 1000  # Servers per DELETE statement.
 
 
-async def purge_expired(db: Connection, now_us: int, kept_max: int = RETAINED_MAX) -> None:
-    """Delete expired tokens and old deleted servers, keeping `kept_max` per project."""
+async def purge_expired(db: Connection, now_us: int, retained_max: int = RETAINED_MAX) -> None:
+    """Delete expired tokens and old deleted servers, keeping `retained_max` per project."""
     console, table = tables.console, servers.TABLE
     await rows.delete(db, console, console.c.expires_us < now_us)
     rank = sa.func.row_number().over(
@@ -31,7 +31,7 @@ async def purge_expired(db: Connection, now_us: int, kept_max: int = RETAINED_MA
         .subquery()
     )
     expired = sa.select(deleted.c.id).where(
-        (deleted.c.deleted_us < now_us - RETENTION_US) | (deleted.c.place > kept_max)
+        (deleted.c.deleted_us < now_us - RETENTION_US) | (deleted.c.place > retained_max)
     )
     expired_ids = [row["id"] for row in await rows.fetch_all(db, expired)]
     for start in range(0, len(expired_ids), DELETE_BATCH_SIZE):

@@ -14,4 +14,4 @@ CONCURRENT_JOBS = 128
 
 def create_worker(service: Service) -> Worker[Service]:
     """Create the compute job worker for this process."""
-    return Worker(service, servers.JOBS, HANDLERS, tidy=purge_expired, concurrency=CONCURRENT_JOBS)
+    return Worker(service, servers.JOBS, HANDLERS, purge=purge_expired, concurrency=CONCURRENT_JOBS)

@@ -465,7 +465,7 @@ def check_writable(directory: Path) -> None:
     """Raise Refused if the current user, and so the daemons, cannot write to a directory."""
     if not os.access(directory, os.R_OK | os.W_OK | os.X_OK, effective_ids=True):
         raise Refused(
-            "NoDevice", f"you cannot write to {directory}: `sudo chown $USER {directory}`"
+            "NoDevice", f"you cannot write to {directory}: run `sudo chown $USER {directory}`"
         )
 
 

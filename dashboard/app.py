@@ -257,7 +257,10 @@ class Console:
             current_login = (
                 f"you are now {session.user_name} in {session.project_name or 'no project'}"
             )
-            message = f"No changes were made: the page belongs to another session or project, and {current_login}."
+            message = (
+                "No changes were made: the page belongs to another session or project, "
+                f"and {current_login}."
+            )
             raise Refused("OtherProject", message)
         page, context.path_params = find_route(method, path)
         if not session.project_id and not path.startswith(WITHOUT_PROJECT):

@@ -215,8 +215,8 @@ def health_items(cloud: dict[str, Any]) -> list[AttentionItem]:
     for node_outage in (outage for outage in outages if outage.is_node):
         disks = f"its {node_outage.disks} disks" if node_outage.disks > 1 else "its disk"
         text = (
-            f"Handoff disks replace {disks} until it is online. {node_outage.missing:,} replicas are "
-            "missing."
+            f"Handoff disks replace {disks} until it is online. "
+            f"{node_outage.missing:,} replicas are missing."
         )
         items.append(
             AttentionItem(
@@ -268,7 +268,7 @@ def summary(cloud: dict[str, Any] | None, attention_count: int, project: str) ->
         return "1 item needs attention"
     if attention_count:
         return f"{attention_count} items need attention"
-    return "All is well" if cloud else f"All is well in {project}"
+    return "No issues found" if cloud else f"No issues found in {project}"
 
 
 class ResourceSummary(NamedTuple):

@@ -158,7 +158,7 @@ def render_anonymous(
     page_request: PageRequest, template: str, status: int = 200, **context: Any
 ) -> Response:
     """Render a template without requiring a session."""
-    text = TEMPLATES.get_template(template).render(visit=page_request, **context)
+    text = TEMPLATES.get_template(template).render(page_request=page_request, **context)
     if "session" in context:  # Added here so that no form can omit it.
         hidden_input = (
             f'<input type="hidden" name="shown_in" value="{escape(context["session"].mark)}">'

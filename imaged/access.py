@@ -14,7 +14,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged import protection
 from imaged.db import images
-from imaged.db import visibility as sight
+from imaged.db import visibility as visibility_rules
 from imaged.db.images import VisibleImage
 from imaged.service import Service
 
@@ -34,7 +34,7 @@ async def find_visible_image(context: RequestContext, db: Connection) -> Visible
     context.not_found_is_public = True
     image_id = context.variables["image_id"]
     return await images.find(
-        db, context.identity, image_id, everything=can_see_all_projects(context)
+        db, context.identity, image_id, all_projects=can_see_all_projects(context)
     )
 
 
@@ -44,7 +44,7 @@ def authorize(context: RequestContext, image: VisibleImage, rule: str | None = N
     Raises:
         Fault: 403 if the rule fails, or 404 if the caller may not see the image.
     """
-    target = sight.policy_target(image.row, context.identity, member=image.member)
+    target = visibility_rules.policy_target(image.row, context.identity, member=image.member)
     name = rule or context.rule
     if not context.is_allowed(name, target):
         context.not_found_is_public = True
@@ -57,7 +57,7 @@ def authorize(context: RequestContext, image: VisibleImage, rule: str | None = N
 def is_allowed(context: RequestContext, image: VisibleImage, rule: str) -> bool:
     """Return True if the caller passes a policy rule on an image."""
     return context.is_allowed(
-        rule, sight.policy_target(image.row, context.identity, member=image.member)
+        rule, visibility_rules.policy_target(image.row, context.identity, member=image.member)
     )
 
 
@@ -86,7 +86,9 @@ def check_property_access(service: Service, context: RequestContext, verb: str, 
 def check_visibility(context: RequestContext, row: Row, visibility: Any, *, member: bool) -> None:
     """Raise Fault 403 if policy forbids setting public or community visibility."""
     rule = {"public": "publicize_image", "community": "communitize_image"}.get(visibility)
-    target = sight.policy_target({**row, "visibility": visibility}, context.identity, member=member)
+    target = visibility_rules.policy_target(
+        {**row, "visibility": visibility}, context.identity, member=member
+    )
     if rule is not None and not context.is_allowed(rule, target):
         raise forbidden(f"You are not authorized to complete {rule} action.")
 

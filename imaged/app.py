@@ -33,7 +33,7 @@ from imaged.api.tasks import Tasks
 from imaged.content import ImageStore
 from imaged.migrations import SCHEMA
 from imaged.rules import RULES
-from imaged.service import Service as Library
+from imaged.service import Service
 from imaged.worker import create_worker
 from volume.contract import Volumes
 
@@ -51,10 +51,10 @@ async def open_service(
     policy_file: Path,
     node: str,
     callbacks: Callbacks,
-) -> Library:
+) -> Service:
     """Migrate the tables, load the policy and settings, and return the shared state."""
     await migrate(database, SCHEMA)
-    return Library(
+    return Service(
         env,
         database,
         Policy(RULES, policy_file),
@@ -75,8 +75,8 @@ class Components(NamedTuple):
     """
 
     app: App
-    worker: Worker[Library]
-    service: Library
+    worker: Worker[Service]
+    service: Service
 
 
 class ImageApp(App):
@@ -119,7 +119,7 @@ def error_response(fault: Fault) -> Response:
     return Response(fault.status, [JSON, *fault.headers], msgspec.json.encode(body))
 
 
-def create_service(service: Library, authenticate: Authenticate, address: str) -> Components:
+def create_service(service: Service, authenticate: Authenticate, address: str) -> Components:
     """Build the API application and its worker.
 
     `address` (`http://host:port`) is the base URL for requests that do not name a host.
@@ -147,6 +147,6 @@ def create_service(service: Library, authenticate: Authenticate, address: str) -
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(error_response, cross_origin=True),
+        conventions=ApiConventions(error_response, cross_origin=True),
     )
     return Components(app, worker, service)

@@ -75,8 +75,8 @@ class ImageAPI:
         all_projects = access.can_see_all_projects(context)
         if re.fullmatch(UUID, image):
             # Never treat a UUID as a name: any user could name an image after a deleted image's ID.
-            return await images.find(db, context.identity, image.lower(), everything=all_projects)
-        matches = await images.find_by_name(db, context.identity, image, everything=all_projects)
+            return await images.find(db, context.identity, image.lower(), all_projects=all_projects)
+        matches = await images.find_by_name(db, context.identity, image, all_projects=all_projects)
         if len(matches) > 1:
             raise Conflict(
                 "Ambiguous", f"Multiple matches found for '{image[:80]}', use an ID instead."

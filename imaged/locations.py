@@ -112,7 +112,7 @@ async def clone_location(service: Service, job: Row) -> Finish:
     """
     params, image_store = job["parameters"], ImageStore(service)
     source = parse_location(params["url"])
-    assert source is not None, "it was checked when the job was written"
+    assert source is not None, "the URL was validated when the job was created"
     async with service.database.write() as db:
         row = await images.get(db, job["subject_id"])
         if row is None:
@@ -177,7 +177,7 @@ async def wait_for_boot_form(service: Service, row: Row) -> Row:
     """
     if row["status"] not in READABLE_STATUSES:
         return row
-    pending = boot_form_state(row, again=True) == states.REQUESTED
+    pending = boot_form_state(row, retry_failed=True) == states.REQUESTED
     while pending:
         if row["boot_form"] != states.REQUESTED:
             async with service.database.write() as db:
@@ -193,10 +193,10 @@ async def wait_for_boot_form(service: Service, row: Row) -> Row:
     return row
 
 
-def boot_form_state(row: Row, *, again: bool = False) -> str:
+def boot_form_state(row: Row, *, retry_failed: bool = False) -> str:
     """Return the state of an image's boot form.
 
-    With `again`, a failed conversion counts as WANTED so that it is retried.
+    With `retry_failed`, a failed conversion counts as REQUESTED so that it is retried.
     """
     source_format = boot_source_format(row["disk_format"], row["container_format"])
     if source_format is None:
@@ -204,7 +204,7 @@ def boot_form_state(row: Row, *, again: bool = False) -> str:
     if source_format == "raw":
         return states.READY
     is_final = row["boot_form"] == states.READY or (
-        row["boot_form"] == states.IMPOSSIBLE and not again
+        row["boot_form"] == states.IMPOSSIBLE and not retry_failed
     )
     return str(row["boot_form"]) if is_final else states.REQUESTED
 
@@ -215,7 +215,7 @@ def _no_boot_form_reason(row: Row) -> str:
         and not is_installed()
     ):
         return INSTALL_HINT
-    return "The image has no boot form from which a volume can be created."
+    return "The image cannot be converted to raw format, so no volume can be created from it."
 
 
 def boot_location(row: Mapping[str, Any]) -> Location | None:

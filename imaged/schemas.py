@@ -33,14 +33,14 @@ def _text(description: str, max_length: int | None = None) -> Schema:
 
 
 def _nullable(
-    kind: str, description: str, max_length: int | None = None, *, given: bool = True
+    kind: str, description: str, max_length: int | None = None, *, writable: bool = True
 ) -> Schema:
     bound = {"maxLength": max_length} if max_length else {}
     return {
         "type": ["null", kind],
         "description": description,
         **bound,
-        **({} if given else {"readOnly": True}),
+        **({} if writable else {"readOnly": True}),
     }
 
 
@@ -58,12 +58,12 @@ IMAGE: Schema = {
         "type": "boolean",
         "description": "If true, image will not appear in default image list response.",
     },
-    "checksum": _nullable("string", "md5 hash of image contents.", 32, given=False),
-    "os_hash_algo": _nullable("string", "Algorithm of os_hash_value", 64, given=False),
-    "os_hash_value": _nullable("string", "Hexdigest of the image contents", 128, given=False),
+    "checksum": _nullable("string", "md5 hash of image contents.", 32, writable=False),
+    "os_hash_algo": _nullable("string", "Algorithm of os_hash_value", 64, writable=False),
+    "os_hash_value": _nullable("string", "Hexdigest of the image contents", 128, writable=False),
     "owner": _nullable("string", "Owner of the image", 255),
-    "size": _nullable("integer", "Size of image file in bytes", given=False),
-    "virtual_size": _nullable("integer", "Virtual size of image in bytes", given=False),
+    "size": _nullable("integer", "Size of image file in bytes", writable=False),
+    "virtual_size": _nullable("integer", "Virtual size of image in bytes", writable=False),
     "container_format": {
         **_nullable("string", "Format of the container"),
         "enum": [None, *CONTAINER_FORMATS],

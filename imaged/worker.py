@@ -13,7 +13,7 @@ from imaged import job_queue, locations, removal, states
 from imaged.content import ImageStore
 from imaged.db import images, tasks
 from imaged.ingest import hashing, upload
-from imaged.ingest import importer as importing
+from imaged.ingest import importer as import_jobs
 from imaged.ingest.conversion import Converter
 from imaged.ingest.importer import Importer
 from imaged.ingest.upload import Uploader
@@ -26,7 +26,7 @@ def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
     """Return this process's worker and its uploader, whose uploads are job attempts."""
     handlers: dict[str, JobHandler[Service]] = {}
     worker = Worker(
-        service, job_queue.JOBS, handlers, tidy=tasks.delete_expired, concurrency=CONCURRENT_JOBS
+        service, job_queue.JOBS, handlers, purge=tasks.delete_expired, concurrency=CONCURRENT_JOBS
     )
     image_store = ImageStore(service)
     uploader = Uploader(service, image_store, worker)
@@ -39,7 +39,7 @@ def create_worker(service: Service) -> tuple[Worker[Service], Uploader]:
 
     handlers |= {
         job_queue.UPLOAD: JobHandler(upload.roll_back_abandoned),
-        job_queue.IMPORT: JobHandler(importer.perform, importing.on_failure),
+        job_queue.IMPORT: JobHandler(importer.perform, import_jobs.on_failure),
         job_queue.CLONE: JobHandler(locations.clone_location, locations.on_clone_failure),
         job_queue.CONVERT: JobHandler(convert, on_convert_failure),
         job_queue.HASH: JobHandler(hashing.hash_contents, hashing.on_failure),

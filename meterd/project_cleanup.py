@@ -32,12 +32,12 @@ RESOURCES, METRICS, SERIES = tables.resource, tables.metric, tables.series
 def subscribe(service: Service) -> None:
     """Register a hook that starts the cleanup when a project is deleted."""
 
-    async def hear(db: Connection, changes: Changes) -> None:
+    async def on_changes(db: Connection, changes: Changes) -> None:
         for project_id in sorted(changes.get("project", ())):
             if await rows.by_id(db, identity.project, project_id) is None:
                 await _start_cleanup(service, db, project_id)
 
-    service.database.accounting_hooks.append(hear)
+    service.database.accounting_hooks.append(on_changes)
 
 
 async def _start_cleanup(service: Service, db: Connection, project_id: str) -> None:

@@ -20,8 +20,8 @@ class SearchLimiter:
     A project therefore uses at most one of the few database connections.
     """
 
-    def __init__(self, most_s: float = SEARCH_TIMEOUT_S) -> None:
-        self.timeout_s = most_s
+    def __init__(self, timeout_s: float = SEARCH_TIMEOUT_S) -> None:
+        self.timeout_s = timeout_s
         self._project_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     @contextlib.asynccontextmanager

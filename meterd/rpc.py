@@ -95,7 +95,7 @@ class RpcServer:
         except TimeoutError:
             self._reply_error(connection, call, Unavailable("TooSlow", "the request timed out"))
         except Exception:
-            log.exception("a call failed")
+            log.exception("an RPC call failed")
             self._reply_error(
                 connection, call, Unavailable("Failed", "internal error in the meter daemon")
             )

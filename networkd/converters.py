@@ -58,7 +58,7 @@ def invalid_value(name: str, value: object, reason: str) -> NetworkFault:
     )
 
 
-def text(most: int = 255, *, least: int = 0) -> Convert:
+def text(max_length: int = 255, *, min_length: int = 0) -> Convert:
     """Return a converter for a string of bounded length.
 
     NUL and surrogate characters are rejected, because databases cannot store them.
@@ -67,8 +67,8 @@ def text(most: int = 255, *, least: int = 0) -> Convert:
     def convert(value: Any, name: str) -> str:
         if not isinstance(value, str):
             raise invalid_value(name, value, "is not a valid string")
-        if not least <= len(value) <= most:
-            raise invalid_value(name, value, f"must have {least} to {most} characters")
+        if not min_length <= len(value) <= max_length:
+            raise invalid_value(name, value, f"must have {min_length} to {max_length} characters")
         if "\0" in value or any("\ud800" <= character <= "\udfff" for character in value):
             raise invalid_value(name, value, "contains an invalid character")
         return value
@@ -76,12 +76,12 @@ def text(most: int = 255, *, least: int = 0) -> Convert:
     return convert
 
 
-def single_line(most: int = 255) -> Convert:
+def single_line(max_length: int = 255) -> Convert:
     """Return a converter for a single-line string without control characters.
 
     Such a value may be written into a configuration file.
     """
-    inner = text(most)
+    inner = text(max_length)
 
     def convert(value: Any, name: str) -> str:
         string: str = inner(value, name)
@@ -123,8 +123,8 @@ def boolean(value: Any, name: str) -> bool:
     raise invalid_value(name, value, "cannot be converted to boolean")
 
 
-def integer(least: int = 0, most: int = INTEGER_MAX) -> Convert:
-    """Return a converter for an integer or integer string from `least` to `most`."""
+def integer(minimum: int = 0, maximum: int = INTEGER_MAX) -> Convert:
+    """Return a converter for an integer or integer string from `minimum` to `maximum`."""
 
     def convert(value: Any, name: str) -> int:
         number = value
@@ -132,8 +132,8 @@ def integer(least: int = 0, most: int = INTEGER_MAX) -> Convert:
             number = int(value)
         if isinstance(number, bool) or not isinstance(number, int):
             raise invalid_value(name, value, "is not an integer")
-        if not least <= number <= most:
-            raise invalid_value(name, value, f"is not between {least} and {most}")
+        if not minimum <= number <= maximum:
+            raise invalid_value(name, value, f"is not between {minimum} and {maximum}")
         return number
 
     return convert
@@ -217,7 +217,7 @@ def dns_domain(value: Any, name: str) -> str:
     return domain
 
 
-def array(inner: Convert, *, most: int = LIST_MAX, unique: bool = True) -> Convert:
+def array(inner: Convert, *, max_items: int = LIST_MAX, unique: bool = True) -> Convert:
     """Return a converter for a list, which treats null as the empty list."""
 
     def convert(value: Any, name: str) -> list[Any]:
@@ -225,8 +225,8 @@ def array(inner: Convert, *, most: int = LIST_MAX, unique: bool = True) -> Conve
             return []
         if not isinstance(value, list):
             raise invalid_value(name, value, "is not a list")
-        if len(value) > most:
-            raise invalid_value(name, value, f"has more than {most} items")
+        if len(value) > max_items:
+            raise invalid_value(name, value, f"has more than {max_items} items")
         items = [inner(item, name) for item in value]
         if unique and len({repr(item) for item in items}) != len(items):
             raise invalid_value(name, value, "has duplicate items")

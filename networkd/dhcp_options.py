@@ -141,9 +141,9 @@ def line(name: str, value: str, version: int) -> str:
     """
     code = number(name, version)
     if not VALUE.fullmatch(value):
-        raise ValueError(f"{value[:80]!r} is no value of a DHCP option")
+        raise ValueError(f"{value[:80]!r} is not a valid DHCP option value")
     if version == 4 and code in NON_NUMERIC_OPTIONS and NUMERIC.fullmatch(value):
-        raise ValueError(f"{name} is no number")
+        raise ValueError(f"option {name} does not accept a number")
     if value and code in ADDRESS_OPTIONS[version]:
         for item in value.split(","):
             _check_address(item.strip(" []" if version == 6 else " "), name, version)
@@ -157,7 +157,7 @@ def line(name: str, value: str, version: int) -> str:
 
 
 def _check_address(text: str, name: str, version: int) -> None:
-    message = f"{text[:80]!r} is no IPv{version} address, which {name} needs"
+    message = f"{text[:80]!r} is not an IPv{version} address, which option {name} requires"
     try:
         parsed = ip_address(text)
     except ValueError:

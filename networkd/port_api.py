@@ -266,35 +266,35 @@ class PortAPI:
             await self._change(db, self._service_context(), row, {"dns_name": hostname})
 
     async def release_port(
-        self, db: Connection, port_id: str, device_id: str, *, let_go: bool = False
+        self, db: Connection, port_id: str, device_id: str, *, released: bool = False
     ) -> None:
         """Unbind a port from a device.
 
         Do nothing if it is gone or has another device. Its addresses are quarantined, unless
-        `let_go` confirms that the device released them.
+        `released` confirms that the device released them.
         """
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
             unbound = {**_binding_attributes(Binding("", "", "")), "dns_name": ""}
             await self._change(db, self._service_context(), row, unbound)
-            if let_go:
+            if released:
                 await quarantine.lift(db, row)
 
     async def delete_port(
-        self, db: Connection, port_id: str, device_id: str, *, let_go: bool = True
+        self, db: Connection, port_id: str, device_id: str, *, released: bool = True
     ) -> None:
         """Delete a device's port.
 
         Do nothing if it is gone or has another device.
 
-        If `let_go` is true, its addresses are free immediately. Otherwise they stay quarantined
+        If `released` is true, its addresses are free immediately. Otherwise they stay quarantined
         until the host confirms their removal.
         """
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
             async with changing(db, self._service, "port", port_id):
                 await self._ports.delete(db, self._service_context(), row)
-            if let_go:
+            if released:
                 await quarantine.lift(db, row)
 
     async def remove_retained(self, db: Connection, host: str, resource_id: str) -> None:
@@ -305,7 +305,11 @@ class PortAPI:
         """
         for table in (ports.TABLE, router.router):
             if await rows.by_id(db, table, resource_id) is not None:
-                raise in_use("PortInUse", f"{resource_id} is there.")
+                raise in_use(
+                    "PortInUse",
+                    f"{resource_id} exists in the database, so it cannot be removed as a "
+                    "retained resource.",
+                )
         await sent_state.record_sent(db, host, [resource_id])
         await self._service.changes.add(db, [host])
 

@@ -91,7 +91,7 @@ def fingerprint(authority_pem: bytes) -> bytes:
     try:
         certificate = x509.load_pem_x509_certificate(authority_pem)
     except ValueError as error:
-        raise Corrupt("BadCertificate", f"no certificate: {error}") from None
+        raise Corrupt("BadCertificate", f"invalid certificate: {error}") from None
     return hashlib.sha256(certificate.public_bytes(Encoding.DER)).digest()
 
 
@@ -172,7 +172,7 @@ def _load_key(path: Path) -> Ed25519PrivateKey:
         key = load_pem_private_key(path.read_bytes(), None)
     except FileNotFoundError:
         raise Refused(
-            "NotKeeper", f"{path} is not here: this operation must run on the primary node"
+            "NotKeeper", f"{path} does not exist: this operation must run on the primary node"
         ) from None
     except ValueError as error:
         raise Corrupt("BadKey", f"{path}: {error}") from None

@@ -77,7 +77,7 @@ def outdated_directory_message(installation: Installation, device: Device) -> st
     return (
         f"{installation.data} is older than the ring on its devices, which lists this machine "
         f"as {device.node}: start it with that name (`ringstack up --name {device.node} "
-        f"--zone {device.zone}`), or put back a newer backup"
+        f"--zone {device.zone}`), or restore a newer backup"
     )
 
 
@@ -109,7 +109,7 @@ def adopt_newer(installation: Installation) -> None:
                         "OlderThanCluster",
                         f"{installation.data} is a copy from before other machines joined, "
                         f"but the local devices belong to a cluster with {', '.join(others)}: "
-                        "put back a newer backup that contains the `identity` directory",
+                        "restore a newer backup that contains the `identity` directory",
                     )
                 if is_newer:
                     log.warning(

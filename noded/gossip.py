@@ -231,5 +231,5 @@ async def call_node(link: Link, operation: int, body: bytes = b"") -> bytes:
     if reply.status == wire.REFUSED:
         error_reply = wire.decode(reply.body, wire.ErrorReply)
         raise Conflict(error_reply.code, error_reply.message)
-    problem = "cannot be reached" if reply.status == LOST else f"answers {reply.status}"
+    problem = "cannot be reached" if reply.status == LOST else f"returned status {reply.status}"
     raise Unavailable("NoAnswer", f"{link.address} {problem}")

@@ -61,7 +61,7 @@ async def serve(data: Path) -> None:
         store,
         day_us=config.lifecycle_day_s * SECOND_US,
         classes=storage_class.validate_mapping(config.storage_classes, store.policies),
-        take=agent.throttle.acquire,
+        throttle=agent.throttle.acquire,
     )
     metrics_port = await daemon.serve_metrics(
         Metrics(

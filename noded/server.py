@@ -61,7 +61,7 @@ class NodeServer:
             key,
             self.handle,
             trust=trust,
-            guests=self.handle_joining_node,
+            joining_handler=self.handle_joining_node,
         )
 
     async def listen(self) -> None:
@@ -221,10 +221,10 @@ class NodeServer:
         return primary.create_token(self._installation, self._env.wall_us(), valid_s).encode()
 
     def _readdress(self, name: str, call: Frame) -> bytes:
-        from noded import primary as keeper
+        from noded import primary
 
         address = wire.decode(call.body, str)
-        readdressed = keeper.readdress(self._installation, name, address)
+        readdressed = primary.readdress(self._installation, name, address)
         log.info("node %s now has address %s", name, address)
         return wire.encode(readdressed)
 
@@ -233,10 +233,10 @@ class NodeServer:
         return b""
 
     def _join(self, call: Frame) -> bytes:
-        from noded import primary as keeper
+        from noded import primary
 
         request = wire.decode(call.body, wire.JoinRequest)
-        response = keeper.admit(self._installation, request, self._env.wall_us())
+        response = primary.admit(self._installation, request, self._env.wall_us())
         log.info("node %s has joined with %d devices", request.member.name, len(request.devices))
         return wire.encode(response)
 

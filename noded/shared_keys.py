@@ -90,7 +90,7 @@ class SharedKeys:
                 if kind in self._read_errors:
                     continue
                 merged = keyring_after_exchange(
-                    local_keys, remote_keys, ends=kind == TOKEN, is_primary=is_primary
+                    local_keys, remote_keys, expiring=kind == TOKEN, is_primary=is_primary
                 )
                 if merged != local_keys:
                     keyring.replace(directory, merged)
@@ -99,18 +99,20 @@ class SharedKeys:
 
 
 def keyring_after_exchange(
-    local: Secrets, remote: Secrets, *, ends: bool, is_primary: bool
+    local: Secrets, remote: Secrets, *, expiring: bool, is_primary: bool
 ) -> Secrets:
     """Return a node's keyring after an exchange between it and the primary node.
 
-    `is_primary` is true if the local node is the primary. `ends` is true for kinds whose old keys
-    expire, where only the primary's keys count.
+    `is_primary` is true if the local node is the primary. `expiring` is true for kinds whose old
+    keys expire, where only the primary's keys count.
     """
     local_secrets, remote_secrets = set(local.values()), set(remote.values())
     if is_primary:
-        return local if ends or remote_secrets <= local_secrets else merge_keyrings(local, remote)
+        return (
+            local if expiring or remote_secrets <= local_secrets else merge_keyrings(local, remote)
+        )
     # Keep the local keys until the primary has merged them.
-    return remote if ends or local_secrets <= remote_secrets else local
+    return remote if expiring or local_secrets <= remote_secrets else local
 
 
 def merge_keyrings(local: Secrets, remote: Secrets) -> Secrets:

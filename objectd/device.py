@@ -308,7 +308,7 @@ class Device(IndexedLog):
             ceiling_us = int.from_bytes(scanned.head, "big")
             self._stored_ceiling_us = max(self._stored_ceiling_us, ceiling_us)
         else:
-            raise Bug("UnknownRecord", f"record kind {kind}")
+            raise Bug("UnknownRecord", f"unknown record kind {kind}")
         self._uncommitted += 1
         if self._uncommitted % COMMIT_RECORDS == 0:
             self.commit_index()

@@ -248,7 +248,7 @@ class DeviceOpener:
                     await self.apply_ring(epoch, name)
             # For example, the process has run out of file descriptors.
             except OSError as error:
-                log.error("the ring cannot be read now: %s", error)
+                log.error("could not read the ring; will retry: %s", error)
 
     async def apply_ring(self, epoch: Epoch, name: str) -> None:
         """Open the devices that a ring assigns to this process and release the others."""
@@ -364,7 +364,7 @@ async def serve(data: Path, name: str) -> None:
         log.error("a newer ring is damaged and will be fetched again: %s", damage.message)
     env = RealEnv()
     trust = Trust(installation.identity) if config.cluster_listen else None
-    placement = Placement(epoch, store.store, least=max(store.numbers()))
+    placement = Placement(epoch, store.store, min_epoch=max(store.numbers()))
     server = ObjectServer(env, secrets.cluster_key, {}, placement, trust=trust)
 
     def begin(device: Device) -> None:

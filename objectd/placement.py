@@ -20,14 +20,14 @@ PersistEpoch = Callable[[Epoch], None]
 class Placement:
     """The ring epoch in force.
 
-    The callback stores a newer epoch durably and may raise OSError or Conflict. `least` is the
+    The callback stores a newer epoch durably and may raise OSError or Conflict. `min_epoch` is the
     lowest epoch number that may be used.
     """
 
-    def __init__(self, epoch: Epoch, persist: PersistEpoch, *, least: int = 0) -> None:
+    def __init__(self, epoch: Epoch, persist: PersistEpoch, *, min_epoch: int = 0) -> None:
         self.epoch = epoch
         self._persist = persist
-        self._min_epoch = least
+        self._min_epoch = min_epoch
         self._config_by_range: dict[bytes, int] = {}
 
     def install(self, epoch: Epoch) -> bool:

@@ -70,7 +70,9 @@ class RpcAuthenticator:
         if not identity.access_limited:
             return caller_of(identity)
         rules = await self._link.access_rules(identity.application_credential_id)
-        return caller_of(identity)._replace(covers=partial(permits, rules, SERVICE_TYPE))
+        return caller_of(identity)._replace(
+            access_rules_allow=partial(permits, rules, SERVICE_TYPE)
+        )
 
     async def domain_of(self, account: str) -> str:
         """Return the project's domain ID, which is cached because it never changes."""

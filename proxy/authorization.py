@@ -221,10 +221,10 @@ async def acl_groups(
         # A caller with identity policies gets access only through those policies.
         return frozenset()
     is_own_account = identity.account == account
-    by_id = container_acl.groups_of(identity, named=False, own=is_own_account)
+    by_id = container_acl.groups_of(identity, by_name=False, same_project=is_own_account)
     if not container_acl.can_match_by_name(identity):
         return by_id
-    with_names = container_acl.groups_of(identity, named=True, own=is_own_account)
+    with_names = container_acl.groups_of(identity, by_name=True, same_project=is_own_account)
     if (with_names - by_id).isdisjoint(acl_items):
         return by_id
     return (

@@ -38,9 +38,9 @@ class Identity(NamedTuple):
     account, and a `reader` may read it. An `admin` owns every account, and an `auditor` may read
     every account.
 
-    `verified` is the authenticated identity, from which ACLs take names. `covers` tests a method
-    and path against the token's access rules; None allows all requests. `holder` has the IAM
-    attributes of a caller that signs with an access key.
+    `verified` is the authenticated identity, from which ACLs take names. `access_rules_allow` tests
+    a method and path against the token's access rules; None allows all requests. `holder` has the
+    IAM attributes of a caller that signs with an access key.
     """
 
     user: str
@@ -50,7 +50,7 @@ class Identity(NamedTuple):
     reader: bool = True
     auditor: bool = False
     verified: Verified | None = None
-    covers: Callable[[str, str], bool] | None = None
+    access_rules_allow: Callable[[str, str], bool] | None = None
     iam: IamAttributes = NO_IAM_ATTRIBUTES
 
     @property

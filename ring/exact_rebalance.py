@@ -192,7 +192,7 @@ class _LevelRebalance:
                 if self._excess[reached] < 0:
                     return _walk_back(came_from, reached)
                 queue.append(reached)
-        raise Bug("NoChain", f"slot {source} cannot transfer its surplus replicas")
+        raise Bug("NoChain", f"failure domain {source} cannot transfer its surplus replicas")
 
     def _reachable(self, domain: int) -> list[int]:
         """Return the siblings that can take a replica from a domain, underfull first."""

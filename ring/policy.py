@@ -56,7 +56,9 @@ class Policy:
             self.kind in KINDS, prefix + f"kind {self.kind!r} must be one of {', '.join(KINDS)}"
         )
         numbers = (self.replicas, self.data, self.parity)
-        _require(all(map(_is_number, numbers)), prefix + f"{numbers!r} are not whole numbers")
+        _require(
+            all(map(_is_number, numbers)), prefix + f"{numbers!r} are not non-negative integers"
+        )
         if self.kind == "replicated":
             self._check_replicated(prefix)
         else:

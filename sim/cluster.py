@@ -49,7 +49,7 @@ POLICIES = (
 
 
 def process_name(number: int, devices_per_process: int = 1) -> str:
-    """Return the name of the process serving a device, with `devices_per_process` devices per process."""
+    """Return the name of the process that serves device `number`."""
     return f"o{number - number % devices_per_process}"
 
 

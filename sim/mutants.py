@@ -9,25 +9,25 @@ from __future__ import annotations
 MUTANTS = {
     "write-quorum-1": "a mutation is acknowledged after one replica stored it",
     "skip-sync": "fdatasync does nothing",
-    "accept-below-promise": "an acceptor forgets what it has promised",
-    "series-over-held": "a series of names is promised although some of them are held",
-    "series-not-kept": "what was promised for a series does not stand in the way of others",
-    "no-lineage": "a retry does not look for its own earlier effect",
-    "unconfirmed-refusal": "a failed condition is answered from an unconfirmed record",
-    "hand-off-votes": "a stand-in counts as one of an index range's replicas",
-    "digest-ignores-versions": "the digest of a range depends on its names only",
+    "accept-below-promise": "an acceptor accepts ballots below its promise",
+    "series-over-held": "a series of names is promised although some are already stored",
+    "series-not-kept": "an acceptor ignores its promises for a series of names",
+    "no-lineage": "a retry does not check whether its earlier attempt took effect",
+    "unconfirmed-refusal": "a condition failure is reported from an unconfirmed record",
+    "hand-off-votes": "a handoff device votes as an index replica",
+    "digest-ignores-versions": "the digest of a range covers only names, not versions",
     "no-catch-up": (
-        "the new replicas stand alone before joiners have learned what the old ones hold"
+        "a ring change completes before the new replicas have caught up with the old replicas"
     ),
-    "tombstone-early": "tombstones go when a majority of the replicas hold them",
-    "no-doubt": "a device that may have forgotten records takes part in decisions",
-    "damage-is-torn": "recovery cuts a log at the first record that cannot be read",
-    "cache-is-evidence": "what a failed write left in memory counts as written",
+    "tombstone-early": "tombstones are reclaimed when only a majority of the replicas hold them",
+    "no-doubt": "a device that may have lost records votes in quorums",
+    "damage-is-torn": "recovery truncates a log at the first unreadable record",
+    "cache-is-evidence": "data that a failed write left in the page cache is treated as durable",
     "versions-unfenced": (
-        "a container begins to keep versions without a word to who remembers that it did not"
+        "versioning is enabled without fencing proxies that cached the old setting"
     ),
-    "locks-by-own-clock": "a retention ends when the clock of one proxy says so",
-    "index-trusted": "an index is trusted whatever has happened to its disk",
+    "locks-by-own-clock": "retention expiry is checked against a single proxy's clock",
+    "index-trusted": "an index is trusted instead of rebuilt after a crash or power loss",
 }
 
 # Random histories rarely or never expose these mutants. They are tested with fixed schedules in

@@ -102,7 +102,7 @@ class Nemesis:
         if primary is None:
             return
         if primary.up and self._rng.random() < 0.2:
-            self._log_event("kill keeper")
+            self._log_event("kill primary")
             primary.kill()
             await asyncio.sleep(0.05 + 0.5 * self._rng.random())
             primary.start()

@@ -55,7 +55,7 @@ def etag_is(expected: str | None) -> Check:
 def require_absent(record: ObjectRecord | None) -> None:
     """Raise PreconditionFailed if the object exists."""
     if record is not None:
-        raise PreconditionFailed("PreconditionFailed", "it exists")
+        raise PreconditionFailed("PreconditionFailed", "the object already exists")
 
 
 async def iter_chunks(body: bytes, pause_s: float = 0.0) -> AsyncIterator[bytes]:

@@ -73,7 +73,7 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(error_response),
+        conventions=ApiConventions(error_response),
     )
 
 
@@ -89,5 +89,5 @@ def make_query_app(service: Service, authenticate: Authenticate, address: str) -
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(partial(query_protocol.error_response, NAMESPACE)),
+        conventions=ApiConventions(partial(query_protocol.error_response, NAMESPACE)),
     )

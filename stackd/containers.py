@@ -54,7 +54,7 @@ class Containers:
         if stack.get("is_narrow"):
             raise Refused(
                 "Forbidden",
-                "no object can be read with a trust or with credentials that have access rules",
+                "Objects cannot be read with a trust or with credentials that have access rules.",
             )
         token = await self._token_of(stack["project_id"], stack["user_id"])
         target = f"/v1/{account_of(stack)}/{path}"

@@ -27,7 +27,7 @@ async def reconcile_job(service: Service, job_row: Row) -> Finish:
         if (
             root is not None and root["status"] == stacks.IN_PROGRESS
         ):  # A new operation has just been requested.
-            await stacks.enqueue(db, service, root, anew=True)
+            await stacks.enqueue(db, service, root, force=True)
 
     for _ in range(PASSES_MAX):
         made_progress = await reconcile_stack_tree(service, job_row["subject_id"])
@@ -43,4 +43,4 @@ HANDLERS = {"stack.advance": JobHandler(reconcile_job)}
 
 def create_worker(service: Service) -> Worker[Service]:
     """Create the orchestration job worker for this process."""
-    return Worker(service, stacks.JOBS, HANDLERS, tidy=purge_deleted)
+    return Worker(service, stacks.JOBS, HANDLERS, purge=purge_deleted)

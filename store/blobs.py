@@ -200,7 +200,7 @@ class Blobs:
         except TimeoutError:
             raise Unavailable("NotTaken", "a device did not accept a restored piece") from None
         if frame.status == wire.FULL:
-            raise Full("InsufficientStorage", "a device has no room for a restored piece")
+            raise Full("InsufficientStorage", "a device has no free space for a restored piece")
         if frame.status != wire.OK:
             raise Unavailable("NotTaken", "a device did not accept a restored piece")
 
@@ -496,7 +496,7 @@ class _WriteExecutor:
 
 def _no_quorum(*, full: bool) -> Exception:
     if full:
-        return Full("InsufficientStorage", "the devices have no room left for this data")
+        return Full("InsufficientStorage", "the devices have no free space for this data")
     return Unavailable(
         "NoQuorum", "too few storage devices are responding to store this data durably"
     )

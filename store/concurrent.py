@@ -11,13 +11,13 @@ R = TypeVar("R")
 
 
 async def map_concurrently(
-    items: Iterable[T], function: Callable[[T], Awaitable[R]], *, at_once: int
+    items: Iterable[T], function: Callable[[T], Awaitable[R]], *, concurrency: int
 ) -> list[R]:
-    """Call the function on every item, `at_once` at a time, and return results in order.
+    """Call the function on every item, `concurrency` at a time, and return results in order.
 
     The first failure is raised.
     """
-    semaphore = asyncio.Semaphore(at_once)
+    semaphore = asyncio.Semaphore(concurrency)
 
     async def run_limited(item: T) -> R:
         async with semaphore:

@@ -409,7 +409,7 @@ class RemoveVersionsMutation(VersionedMutation):
 
 
 class NothingRemoved(Refused):
-    """Signal that a `RemoveVersionsMutation` rejected all its requests, so the register stays unchanged."""
+    """Signal that a `RemoveVersionsMutation` rejected all requests and changed nothing."""
 
     def __init__(self) -> None:
         super().__init__("NothingRemoved", "none of the versions could be deleted")
@@ -468,7 +468,7 @@ class ExpireMutation(VersionedMutation):
         if not record.expired(self._now_us) or object_lock.is_locked(
             record.attributes, self._now_us
         ):
-            raise PreconditionFailed("NotExpired", "a newer version does not expire yet")
+            raise PreconditionFailed("NotExpired", "a newer version has not expired yet")
         if not versions.is_removed_by_expiry(record, self._versioning_of(record)):
             # The expirer does not know where to write an overflow record.
             self.set_container(ENABLED, {}, sys.maxsize)

@@ -141,10 +141,10 @@ class _FragmentFetch:
             key=lambda n: (n in last, *preference_key(self._health, primaries[n]), n),
         )
         try:
-            await self._collect(iter(numbers), home=True)
+            await self._collect(iter(numbers), primary=True)
             if self._missing:
                 rest = [number for number in numbers if number not in self._fragments]
-                await self._collect(iter(rest), home=False)
+                await self._collect(iter(rest), primary=False)
         finally:
             for task in self._requests:
                 task.cancel()
@@ -156,9 +156,9 @@ class _FragmentFetch:
     def _missing(self) -> int:
         return max(0, self._policy.data - len(self._fragments))
 
-    async def _collect(self, numbers: Iterator[int], *, home: bool) -> None:
+    async def _collect(self, numbers: Iterator[int], *, primary: bool) -> None:
         """Request fragments until there are enough, replacing failed or slow requests."""
-        self._request_fragments(itertools.islice(numbers, self._unrequested), home=home)
+        self._request_fragments(itertools.islice(numbers, self._unrequested), primary=primary)
         while self._missing and self._requests:
             await asyncio.wait(
                 self._requests, timeout=self._hedge_s, return_when=asyncio.FIRST_COMPLETED
@@ -170,18 +170,18 @@ class _FragmentFetch:
                 self._late.update(self._requests)
             # Request one more for each failure, or one if nothing arrived in time.
             following = list(itertools.islice(numbers, self._unrequested if ended else 1))
-            if home and not following and self._requests.keys() <= self._late:
+            if primary and not following and self._requests.keys() <= self._late:
                 return  # Pending requests may still complete while the handoffs are searched.
-            self._request_fragments(iter(following), home=home)
+            self._request_fragments(iter(following), primary=primary)
 
     @property
     def _unrequested(self) -> int:
         """Number of missing fragments not covered by a request that is still on time."""
         return max(0, self._missing - len(self._requests.keys() - self._late))
 
-    def _request_fragments(self, numbers: Iterator[int], *, home: bool) -> None:
+    def _request_fragments(self, numbers: Iterator[int], *, primary: bool) -> None:
         for number in numbers:
-            read = self._fetch_fragment(number, home=home)
+            read = self._fetch_fragment(number, primary=primary)
             self._requests[asyncio.get_running_loop().create_task(read)] = number
 
     def _record_result(self, number: int, task: asyncio.Task[bytes]) -> None:
@@ -193,10 +193,10 @@ class _FragmentFetch:
         else:
             raise error
 
-    async def _fetch_fragment(self, number: int, *, home: bool) -> bytes:
+    async def _fetch_fragment(self, number: int, *, primary: bool) -> bytes:
         head = wire.encode(wire.GetBlob(self._blob, number, 0, WHOLE_PIECE))
         targets: Iterator[Target] = iter((self._primaries[number],))
-        if not home:
+        if not primary:
             targets = self._placement.blob_handoffs(self._blob, self._policy)
         frame = await HedgedRead(targets, head, self._health).run()
         self._cluster.observe_generation(wire.decode_blob_bytes(frame.head).stamp)

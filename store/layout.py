@@ -43,7 +43,7 @@ class Layout(NamedTuple):
 
 def layout_of(policy: Policy, total: int) -> Layout:
     """Return the layout of a stripe of `total` bytes."""
-    return layout_for(policy, whole=total <= full_copy_bytes_max(policy))
+    return layout_for(policy, full_copy=total <= full_copy_bytes_max(policy))
 
 
 def full_copy_bytes_max(policy: Policy) -> int:
@@ -52,11 +52,11 @@ def full_copy_bytes_max(policy: Policy) -> int:
 
 
 @lru_cache(maxsize=256)
-def layout_for(policy: Policy, *, whole: bool) -> Layout:
-    """Return a policy's layout for full-copy stripes if `whole`, else its normal one."""
+def layout_for(policy: Policy, *, full_copy: bool) -> Layout:
+    """Return a policy's layout for full-copy stripes if `full_copy`, else its normal one."""
     if policy.kind == "replicated":
         return Layout((0,) * policy.replicas, policy.replicas // 2 + 1, 1)
-    if whole:
+    if full_copy:
         copies = policy.parity + 1
         return Layout((FULL_COPY,) * copies, copies // 2 + 1, 1)
     needed = policy.data + (1 if policy.parity > 1 else 0)
@@ -66,10 +66,10 @@ def layout_for(policy: Policy, *, whole: bool) -> Layout:
 def layouts_of(policy: Policy) -> tuple[Layout, ...]:
     """Return every layout that a policy's blobs can have."""
     if policy.kind == "replicated":
-        return (layout_for(policy, whole=False),)
-    return layout_for(policy, whole=False), layout_for(policy, whole=True)
+        return (layout_for(policy, full_copy=False),)
+    return layout_for(policy, full_copy=False), layout_for(policy, full_copy=True)
 
 
 def layout_of_piece(policy: Policy, piece: int) -> Layout:
     """Return the layout that uses the given piece number."""
-    return layout_for(policy, whole=piece == FULL_COPY)
+    return layout_for(policy, full_copy=piece == FULL_COPY)

@@ -416,7 +416,7 @@ class ObjectRecords:
         }
         if "names-untold" in self._broken:
             return
-        await map_concurrently(unshared.values(), mark_shared, at_once=SHARE_CONCURRENCY)
+        await map_concurrently(unshared.values(), mark_shared, concurrency=SHARE_CONCURRENCY)
 
     async def own_blobs(self, stored_object: StoredObject) -> None:
 

@@ -173,7 +173,7 @@ class Purge:
         query = ListQuery(limit=LISTING_LIMIT_MAX)
         while True:
             page = await self._ranges.page(range_id, stage, query, Summary)
-            await map_concurrently([row.name for row in page.rows], remove, at_once=CONCURRENCY)
+            await map_concurrently([row.name for row in page.rows], remove, concurrency=CONCURRENCY)
             if not page.truncated:
                 return
 

@@ -170,7 +170,7 @@ class ReaderLeases:
         task.add_done_callback(self._tasks.discard)
 
     async def _write_leases(self, readings: Sequence[ActiveRead]) -> None:
-        await map_concurrently(readings, self._write_lease, at_once=CONCURRENCY)
+        await map_concurrently(readings, self._write_lease, concurrency=CONCURRENCY)
 
     async def _write_lease(self, reading: ActiveRead) -> None:
         token = self._env.random_bytes(8).hex()

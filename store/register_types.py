@@ -81,7 +81,7 @@ def accept_head(
     *,
     new: NewRecord,
     body: bytes,
-    lone: bool = False,
+    alone: bool = False,
     settles: bool = False,
 ) -> bytes:
     """Encode the header of an accept request."""
@@ -99,7 +99,7 @@ def accept_head(
             len(body) - summary_bytes - len(new.inline),
             basis=basis,
             stamp=new.stamp,
-            alone=lone and bool(new.inline),
+            alone=alone and bool(new.inline),
             settles=settles,
         )
     )

@@ -19,13 +19,21 @@ import msgspec
 
 from core import limits
 from core.ballot import ZERO, clock_of
-from core.errors import Full, Moved, Refused, Stale, Unavailable, UnknownOutcome
+from core.errors import Moved, Refused, Stale, Unavailable, UnknownOutcome
 from objectd import maintenance_wire, wire
 from store import envelope as envelopes
 from store import propose
 from store.cluster import Cluster, Replicas
 from store.envelope import Envelope
 from store.keyed_lock import KeyedLock
+from store.mutation_attempt import (
+    NO_MAJORITY_S,
+    ROUND_TIMEOUT_S,
+    Attempt,
+    call_decide,
+    fenced_error,
+    raise_unless_retryable,
+)
 from store.propose import Blocked, Fenced, QuorumValue
 from store.range_prepare import SERIES_RETRY_S, SERIES_S, Series, prefix_end
 from store.register_types import (
@@ -43,10 +51,8 @@ from store.register_types import (
 )
 from store.round import HEDGE_S, Replies, Round, preferred_replicas
 
-ROUND_TIMEOUT_S = 3.0
 # Other replicas may still store the record, which saves a round.
 ACCEPT_REFUSED_WAIT_S = 0.25
-NO_MAJORITY_S = 2.5  # How long to wait for replicas to return before responding with 503.
 RETRY_S = (0.002, 0.005, 0.01, 0.02, 0.04)
 
 
@@ -58,21 +64,6 @@ class PendingAccept(NamedTuple):
     ballot: bytes
     new: NewRecord
     round: Round
-
-
-class _Attempt:
-    """State that one mutation keeps between rounds.
-
-    `sent` means that one of its accepts has been sent. `request_id` is the ballot of its first
-    accept, or the ID shared with other callers that may attempt the same change.
-    """
-
-    __slots__ = ("request_id", "sent", "want")
-
-    def __init__(self, want: int, request_id: bytes = b"", *, sent: bool = False) -> None:
-        self.request_id = request_id
-        self.sent = sent
-        self.want = want
 
 
 class Registers:
@@ -202,7 +193,7 @@ class Registers:
             # Ensures that any floor that later hides this change is above its request ID.
             self._cluster.clock.observe(clock_of(request_id))
         want = wire.WANT_ALL if needs_inline else wire.WANT_META
-        return await self._serialized(register, decide, _Attempt(want, request_id))
+        return await self._serialized(register, decide, Attempt(want, request_id))
 
     async def new_request(self, register: Register) -> bytes:
         """Return an idempotency ID for one change, higher than the current ballot."""
@@ -212,7 +203,7 @@ class Registers:
         return self._cluster.clock.ballot(register.stage, config)
 
     async def _serialized(
-        self, register: Register, decide: Decide, attempt: _Attempt
+        self, register: Register, decide: Decide, attempt: Attempt
     ) -> MutationResult:
         """Run a mutation after this process's earlier mutations of the same register."""
         key = (register.range_id, register.name)
@@ -246,15 +237,15 @@ class Registers:
         if series.prepared is None or not series.claim(name):
             return None
         ballot, value = series.ballot, series.prepared
-        new, _ = _call_decide(decide, ABSENT)
+        new, _ = call_decide(decide, ABSENT)
         if new is None:  # The prepare's result is old, so it cannot justify a response.
             return None
         child = envelopes.child_envelope(envelope_of(value), ballot, new.record)
         body = b"".join((new.summary, envelopes.encode_envelope(child), new.inline))
         check_size(new, body)
-        head = accept_head(register, value.generation, ballot, new=new, body=body, lone=True)
+        head = accept_head(register, value.generation, ballot, new=new, body=body, alone=True)
         accept_round = self._begin_accept(
-            replicas, wire.ACCEPT, head, body, lone=True, stored=stored
+            replicas, wire.ACCEPT, head, body, alone=True, stored=stored
         )
         self._cluster.env.yield_cpu()
         return PendingAccept(register, decide, ballot, new, accept_round)
@@ -266,7 +257,7 @@ class Registers:
             if await self._end_accept(accept_round) is None:
                 return MutationResult(ABSENT, ballot, new)
         self._series.pop(register.range_id, None)
-        return await self._serialized(register, decide, _Attempt(wire.WANT_META, ballot, sent=True))
+        return await self._serialized(register, decide, Attempt(wire.WANT_META, ballot, sent=True))
 
     async def overwrite(self, registers: Sequence[Register], new: NewRecord) -> None:
         """Blindly store one record under several names of a range, usually in one round.
@@ -292,7 +283,7 @@ class Registers:
             if await self._run_accept(replicas, wire.ACCEPT_ALL, call, body) is None:
                 return
         for register in registers:
-            await self._mutate(register, lambda _: new, _Attempt(wire.WANT_META, ballot, sent=True))
+            await self._mutate(register, lambda _: new, Attempt(wire.WANT_META, ballot, sent=True))
 
     async def renew(self, register: Register) -> None:
         """Accept the current record again at a new ballot on every responding replica.
@@ -301,9 +292,7 @@ class Registers:
         """
         await self.mutate(register, unchanged_record, needs_inline=True)
 
-    async def _mutate(
-        self, register: Register, decide: Decide, attempt: _Attempt
-    ) -> MutationResult:
+    async def _mutate(self, register: Register, decide: Decide, attempt: Attempt) -> MutationResult:
         loop = asyncio.get_running_loop()
         start = loop.time()
         tries = 0
@@ -317,12 +306,12 @@ class Registers:
             if outcome.above != ZERO:
                 self._cluster.clock.observe(clock_of(outcome.above))
             lost = bool(outcome.lost) and self._majority_unreachable(register)
-            _raise_unless_retryable(outcome, attempt, loop.time() - start, lost=lost)
+            raise_unless_retryable(outcome, attempt, loop.time() - start, lost=lost)
             await self._back_off(tries)
             tries += 1
 
     async def _try_mutation(
-        self, register: Register, decide: Decide, attempt: _Attempt
+        self, register: Register, decide: Decide, attempt: Attempt
     ) -> MutationResult | Blocked:
         """Run one prepare and one accept. Blocked means retry with a higher ballot."""
         replicas = self._cluster.index_replicas(register.range_id)
@@ -335,7 +324,7 @@ class Registers:
         parent = envelope_of(value)
         current = stored_of(value, parent)
         done = self._already_applied(parent, attempt)
-        new, rejection = (None, None) if done else _call_decide(decide, current)
+        new, rejection = (None, None) if done else call_decide(decide, current)
         request_id, body = attempt.request_id or ballot, b""
         if new is not None:
             child = envelopes.child_envelope(parent, request_id, new.record)
@@ -389,7 +378,7 @@ class Registers:
         else:
             series.until_s = asyncio.get_running_loop().time() + SERIES_RETRY_S
 
-    def _already_applied(self, parent: Envelope, attempt: _Attempt) -> bool:
+    def _already_applied(self, parent: Envelope, attempt: Attempt) -> bool:
         """Return True if the lineage contains this request's earlier accept."""
         if not attempt.request_id or "no-lineage" in self._broken:
             return False
@@ -408,7 +397,7 @@ class Registers:
         register: Register,
         ballot: bytes,
         value: QuorumValue,
-        attempt: _Attempt,
+        attempt: Attempt,
         rejection: Refused | None,
     ) -> MutationResult | Blocked:
         """Return or raise based on the current record, re-accepting it if unconfirmed."""
@@ -442,7 +431,7 @@ class Registers:
     # -- Rounds -----------------------------------------------------------------------------------
 
     async def _prepare(
-        self, replicas: Replicas, register: Register, ballot: bytes, attempt: _Attempt
+        self, replicas: Replicas, register: Register, ballot: bytes, attempt: Attempt
     ) -> QuorumValue | Blocked:
         targets, majority, _ = replicas
         generation = self._cluster.generation
@@ -457,7 +446,7 @@ class Registers:
         wants = dict.fromkeys(range(len(targets)), attempt.want)
         result = propose.evaluate_replies(replies, majority, wants)
         if isinstance(result, Fenced):
-            raise _fenced_error(result, attempt)
+            raise fenced_error(result, attempt)
         if isinstance(result, QuorumValue):
             self._cluster.observe_generation(result.generation)
             if result.floor and self._has_rolled_back_replica(replicas, register, replies):
@@ -515,26 +504,26 @@ class Registers:
         head: bytes,
         body: bytes,
         *,
-        lone: bool = False,
+        alone: bool = False,
         stored: Callable[[], None] | None = None,
     ) -> Round:
         """Start an accept round.
 
-        With `lone`, a fixed majority is contacted first and the other replicas shortly afterwards.
+        With `alone`, a fixed majority is contacted first and the other replicas shortly afterwards.
         They can then store many records in one batch, which is cheaper for data that is not read
         soon.
         """
         targets, majority, _ = replicas
         granted = _any_granted if "write-quorum-1" in self._broken else majority.granted
-        first = preferred_replicas(targets, majority, 0) if lone else None
+        first = preferred_replicas(targets, majority, 0) if alone else None
         accept_round = Round(targets, operation, lambda _: head, body=body, enough=granted)
         accept_round.begin(
             first=first,
             hedge_s=HEDGE_S,
             timeout_s=ROUND_TIMEOUT_S,
             refused_wait_s=ACCEPT_REFUSED_WAIT_S,
-            at_once=lone,
-            then=stored,
+            immediate=alone,
+            on_enough=stored,
         )
         return accept_round
 
@@ -552,9 +541,13 @@ class Registers:
             return None
         propose.raise_if_moved(replies)
         if any(frame.status == wire.LATE for frame in replies.values()):
-            raise UnknownOutcome("TooLate", "the upload took so long that it may have been swept")
+            raise UnknownOutcome(
+                "TooLate",
+                "the upload took so long that garbage collection may have deleted its data; "
+                "upload it again",
+            )
         if propose.find_fence(replies) is not None:
-            raise UnknownOutcome("Fenced", "the container changed while the write was under way")
+            raise UnknownOutcome("Fenced", "the container changed while the write was in progress")
         return propose.summarize_failure(replies, len(accept_round.targets))
 
     async def _back_off(self, tries: int) -> None:
@@ -570,35 +563,3 @@ def _any_granted(replies: Replies) -> bool:
 def _keep_current(current: StoredRecord) -> None:
     """Return None, so that the mutation only confirms the current record."""
     del current
-
-
-def _call_decide(decide: Decide, current: StoredRecord) -> tuple[NewRecord | None, Refused | None]:
-    """Return the result of `decide` and any Refused error that it raised.
-
-    The error is deferred until the record is confirmed.
-    """
-    try:
-        return decide(current), None
-    except Refused as refusal:
-        return None, refusal
-
-
-def _fenced_error(result: Fenced, attempt: _Attempt) -> Unavailable:
-    if attempt.sent:
-        return UnknownOutcome("Fenced", "the container changed while the write was under way")
-    return Stale(result.stage)
-
-
-def _raise_unless_retryable(
-    outcome: Blocked, attempt: _Attempt, waited_s: float, *, lost: bool
-) -> None:
-    """Raise if a blocked mutation must not be retried."""
-    if outcome.full:
-        raise Full("InsufficientStorage", "the devices that store this name have no room left")
-    if attempt.sent:
-        if waited_s > limits.MUTATION_DEADLINE_S - ROUND_TIMEOUT_S:
-            raise UnknownOutcome("UnknownOutcome", "the change may or may not take effect")
-        return
-    give_up = lost or (outcome.lost and waited_s > NO_MAJORITY_S)
-    if give_up or waited_s > limits.MUTATION_DEADLINE_S:
-        raise Unavailable("NoMajority", "no majority of the index replicas is responding")

@@ -92,16 +92,16 @@ class Round:
         hedge_s: float = HEDGE_S,
         timeout_s: float,
         refused_wait_s: float = REFUSED_WAIT_S,
-        at_once: bool = False,
-        then: Callable[[], None] | None = None,
+        immediate: bool = False,
+        on_enough: Callable[[], None] | None = None,
     ) -> None:
         """Send the calls.
 
-        `end` returns the responses. With `at_once`, they are sent immediately instead of sharing a
-        system call with others from this loop iteration. `then` is called as soon as there are
-        enough responses.
+        `end` returns the responses. With `immediate`, they are sent immediately instead of sharing
+        a system call with others from this loop iteration. `on_enough` is called as soon as there
+        are enough responses.
         """
-        self._on_enough = then
+        self._on_enough = on_enough
         self._refused_wait_s = refused_wait_s
         positions = range(len(self.targets))
         initial = list(positions) if first is None else list(first)
@@ -112,7 +112,7 @@ class Round:
         else:
             self._timer = self._loop.call_later(timeout_s, self._finish)
         for position in initial:
-            self._send(position, at_once=at_once)
+            self._send(position, immediate=immediate)
 
     async def end(self) -> Replies:
         """Wait for the round to end and return the responses, by position."""
@@ -133,7 +133,7 @@ class Round:
             target = self.targets[position]
             target.link.notify(operation, target.device, heads(position), body)
 
-    def _send(self, position: int, *, at_once: bool = False) -> None:
+    def _send(self, position: int, *, immediate: bool = False) -> None:
         operation, heads, body = self._message
         target = self.targets[position]
 
@@ -141,7 +141,7 @@ class Round:
             self._on_reply(position, frame)
 
         number = target.link.call(
-            operation, target.device, heads(position), body, reply, at_once=at_once
+            operation, target.device, heads(position), body, reply, immediate=immediate
         )
         self._calls.append((target, number))
 

@@ -68,7 +68,7 @@ class VersionListing:
                 key = ObjectName(account, container, row.name)
                 return await self._versions_of(key, None, reverse=query.reverse)
 
-            for key_rows in await map_concurrently(keys, work, at_once=KEYS_IN_FLIGHT):
+            for key_rows in await map_concurrently(keys, work, concurrency=KEYS_IN_FLIGHT):
                 rows += key_rows
         truncated = len(rows) > query.limit or listed.truncated
         # All listed keys were deleted meanwhile. An empty page would have no continuation marker.

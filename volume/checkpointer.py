@@ -5,8 +5,8 @@ from __future__ import annotations
 from volume.checkpoint import LeafAddress, Root, encode_delta, encode_root, pack_leaf_addresses
 from volume.context import VolumeContext
 from volume.entry import Entry, encode_footer
-from volume.log_state import Progress
-from volume.recovery import Recovered
+from volume.log_state import LogState
+from volume.recovery import RecoveredLog
 from volume.state import Checkpoint, CheckpointPart
 
 MAP_PREFIX = "map/"
@@ -21,11 +21,11 @@ class Checkpointer:
     """Checkpoint writer for one attachment, or for a volume being rewritten."""
 
     def __init__(
-        self, context: VolumeContext, volume: str, recovered: Recovered, checkpoint: Checkpoint
+        self, context: VolumeContext, volume: str, recovered: RecoveredLog, checkpoint: Checkpoint
     ) -> None:
         self._context = context
         self._volume = volume
-        self._progress: Progress = recovered.progress
+        self._progress: LogState = recovered.progress
         self._leaves = dict(recovered.leaves)
         self._base_runs = recovered.base_runs
         # Footers in the last delta.

@@ -13,13 +13,13 @@ from volume.entry import Entry
 from volume.extent_map import ExtentMap
 from volume.log_state import spans
 from volume.mover import origins
-from volume.recovery import Recovered
+from volume.recovery import RecoveredLog
 
 CACHED_ENTRIES_MAX = 256
 
 
 async def differences(
-    context: VolumeContext, older: Recovered | None, newer: Recovered, size: int
+    context: VolumeContext, older: RecoveredLog | None, newer: RecoveredLog, size: int
 ) -> AsyncIterator[Extent]:
     """Yield, in order, the extents that a different entry wrote in `newer`.
 
@@ -44,7 +44,9 @@ async def differences(
 
 
 class _Comparison:
-    def __init__(self, context: VolumeContext, older: Recovered | None, newer: Recovered) -> None:
+    def __init__(
+        self, context: VolumeContext, older: RecoveredLog | None, newer: RecoveredLog
+    ) -> None:
         self._context = context
         self._older = older
         self._newer = newer
@@ -96,7 +98,7 @@ class _Comparison:
         )
         return [(low, high - low) for low, high in spans(changed)]
 
-    async def _origins(self, log: Recovered, run: Run) -> list[int]:
+    async def _origins(self, log: RecoveredLog, run: Run) -> list[int]:
         """Return the entry in which a client wrote each block of a run, or 0 for none."""
         if not run.data:
             return [0] * run.length

@@ -17,7 +17,7 @@ from volume.maintenance import Maintenance
 from volume.naming import check_range, check_size
 from volume.read_view import ReadView
 from volume.reader import Reader
-from volume.recovery import Recovered
+from volume.recovery import RecoveredLog
 from volume.state import VolumeState, with_size
 from volume.writer import Writer
 
@@ -32,7 +32,7 @@ def blocks_of(offset: int, length: int) -> tuple[int, int]:
 
 
 def create_read_view(
-    context: VolumeContext, recovered: Recovered, cipher: BlockCipher | None
+    context: VolumeContext, recovered: RecoveredLog, cipher: BlockCipher | None
 ) -> ReadView:
     """Build the `ReadView` that reads a recovered log."""
     tuning = context.tuning
@@ -212,7 +212,7 @@ class LogDisk:
         context: VolumeContext,
         row: BranchRow,
         state: VolumeState,
-        recovered: Recovered,
+        recovered: RecoveredLog,
         cipher: BlockCipher | None,
     ) -> None:
         self._context = context
@@ -220,7 +220,9 @@ class LogDisk:
         self._row = row
         self.maintenance: Maintenance
         self._window = create_read_view(context, recovered, cipher)
-        self._writer = Writer(context, row, self._window, size=state.size, noted=self._on_committed)
+        self._writer = Writer(
+            context, row, self._window, size=state.size, on_committed=self._on_committed
+        )
         self.maintenance = Maintenance(
             context, row, recovered, state, self._writer.log, self._window.reader
         )

@@ -15,7 +15,7 @@ from volume.extent_map import ExtentMap
 from volume.space_accounting import Ledger
 
 
-class Progress:
+class LogState:
     """The result of applying all entries up to `position`."""
 
     def __init__(self, extents: ExtentMap, ledger: Ledger, position: int, size: int) -> None:
@@ -94,4 +94,4 @@ def still_mapped(
     return live
 
 
-__all__ = ["Progress", "runs_of", "spans", "still_mapped"]
+__all__ = ["LogState", "runs_of", "spans", "still_mapped"]

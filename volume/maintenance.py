@@ -28,7 +28,7 @@ from volume.log import Log
 from volume.mover import Mover
 from volume.objects import DISCARDED_MAX
 from volume.reader import Reader
-from volume.recovery import Recovered
+from volume.recovery import RecoveredLog
 from volume.removal import clones_of
 from volume.state import (
     Checkpoint,
@@ -61,7 +61,7 @@ class Maintenance:
         self,
         context: VolumeContext,
         row: BranchRow,
-        recovered: Recovered,
+        recovered: RecoveredLog,
         state: VolumeState,
         queue: Log,
         reader: Reader,

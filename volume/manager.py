@@ -27,7 +27,7 @@ from volume.keys import KeyStore, StoreKeys
 from volume.log_tail import LogEnd, find_end
 from volume.naming import ID, check_id, check_size
 from volume.objects import StoreObjects
-from volume.recovery import Recovered
+from volume.recovery import RecoveredLog
 from volume.revert_flatten import flatten, revert
 from volume.state import (
     CLONE,
@@ -122,7 +122,10 @@ class StoreVolumes:
                 return (await self._load(state.id)).state
             except UnknownOutcome:
                 continue
-        raise UnknownOutcome("Contended", f"volume {state.id} cannot be stored")
+        raise UnknownOutcome(
+            "Contended",
+            f"could not create volume {state.id}: the object store did not confirm the write",
+        )
 
     # -- Creation and deletion --------------------------------------------------------------------
 
@@ -342,8 +345,8 @@ class StoreVolumes:
             loaded.state.check_writer(after)
             loaded.state.snapshot(snapshot_id)
             try:
-                only = loaded if after else None
-                await revert(self._context, loaded, snapshot_id, owner, only=only)
+                expected = loaded if after else None
+                await revert(self._context, loaded, snapshot_id, owner, expected=expected)
             except (PreconditionFailed, UnknownOutcome, Overtaken):
                 continue
             if loaded.state.owner:
@@ -384,8 +387,8 @@ class StoreVolumes:
             if recovered is None:
                 continue
             try:
-                only = loaded if after else None
-                closed = await self._close_branch(recovered, loaded.state.size, only=only)
+                expected = loaded if after else None
+                closed = await self._close_branch(recovered, loaded.state.size, expected=expected)
             except (PreconditionFailed, UnknownOutcome, Overtaken):
                 continue
             state = await self._claim(loaded, closed, owner)
@@ -405,7 +408,7 @@ class StoreVolumes:
             f"could not attach volume {volume_id} because of concurrent attach requests",
         )
 
-    async def _recover(self, loaded: VersionedState) -> Recovered | None:
+    async def _recover(self, loaded: VersionedState) -> RecoveredLog | None:
         """Recover the log to its end, or return None if the state changed meanwhile."""
         state = loaded.state
         try:
@@ -416,13 +419,13 @@ class StoreVolumes:
             return None
 
     async def _close_branch(
-        self, recovered: Recovered, size: int, *, only: VersionedState | None
+        self, recovered: RecoveredLog, size: int, *, expected: VersionedState | None
     ) -> ClosedBranch:
         """Close the branch, and apply any entries that were committed meanwhile."""
         progress = recovered.progress
         progress.size = max(progress.size, size)
         log_end = LogEnd(progress.position, recovered.table)
-        end = await close_branch(self._context, log_end, progress.size, only=only)
+        end = await close_branch(self._context, log_end, progress.size, expected=expected)
         for entry in end.entries:
             progress.apply(entry)
             recovered.fresh.append(entry)

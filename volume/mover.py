@@ -15,7 +15,7 @@ from volume.branch import BranchTable
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES
 from volume.entry import MOVE, Entry, EntryRun, encode_footer
-from volume.log_state import Progress, still_mapped
+from volume.log_state import LogState, still_mapped
 from volume.reader import Reader
 from volume.recovery import LocatedEntry
 
@@ -59,7 +59,7 @@ class Mover:
     """Builder of MOVE payloads."""
 
     def __init__(
-        self, context: VolumeContext, table: BranchTable, progress: Progress, reader: Reader
+        self, context: VolumeContext, table: BranchTable, progress: LogState, reader: Reader
     ) -> None:
         self._reader = reader
         self._objects = context.objects

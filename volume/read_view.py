@@ -28,7 +28,7 @@ from volume.block_address import (
 from volume.branch import BranchTable
 from volume.cipher import BlockCipher
 from volume.contract import BLOCK_BYTES
-from volume.log_state import Progress
+from volume.log_state import LogState
 from volume.reader import CHUNK_BYTES, DIRECT_BYTES, EntryRange, Reader
 
 STREAMS_MAX = 8
@@ -61,7 +61,7 @@ class ReadView:
 
     def __init__(
         self,
-        progress: Progress,
+        progress: LogState,
         table: BranchTable,
         reader: Reader,
         cipher: BlockCipher | None,

@@ -24,7 +24,7 @@ from volume.checkpoint import (
 from volume.entry import END, Entry, decode_footer, footer_bytes
 from volume.extent_map import ExtentMap
 from volume.leaf import Leaf
-from volume.log_state import Progress
+from volume.log_state import LogState
 from volume.objects import Objects, VolumeObject
 from volume.space_accounting import Ledger
 from volume.state import Checkpoint, CheckpointPart, VolumeState
@@ -42,7 +42,7 @@ class ReplayLimit(NamedTuple):
     time_us: int | None = None
 
 
-class Recovered(NamedTuple):
+class RecoveredLog(NamedTuple):
     """A log recovered to one position.
 
     Attributes:
@@ -52,7 +52,7 @@ class Recovered(NamedTuple):
         tail: The entries of the last delta.
     """
 
-    progress: Progress
+    progress: LogState
     table: BranchTable
     leaves: dict[int, LeafAddress]
     base_runs: int
@@ -129,7 +129,7 @@ class Recovery:
         until: int | None,
         *,
         time_us: int | None = None,
-    ) -> Recovered:
+    ) -> RecoveredLog:
         """Recover the log up to `until`, up to `time_us`, or to its end.
 
         Raises:
@@ -149,7 +149,7 @@ class Recovery:
             )
         fresh: list[Entry] = []
         table = await self._replay(state, progress, ReplayLimit(until, time_us), fresh)
-        return Recovered(progress, table, leaves, base_runs, fresh, tail)
+        return RecoveredLog(progress, table, leaves, base_runs, fresh, tail)
 
     async def _read_object(self, part: CheckpointPart) -> bytes | memoryview:
         piece = await self._objects.find(part.volume, part.name)
@@ -159,17 +159,17 @@ class Recovery:
 
     async def _load_base(
         self, state: VolumeState, checkpoint: Checkpoint
-    ) -> tuple[Progress, dict[int, LeafAddress]]:
+    ) -> tuple[LogState, dict[int, LeafAddress]]:
         extents = ExtentMap(self._tuning.leaf_blocks)
         if checkpoint.base is None:
             start = state.rows[0].first - 1
-            return Progress(extents, Ledger(state.first), start, 0), {}
+            return LogState(extents, Ledger(state.first), start, 0), {}
         piece = await self._objects.find(checkpoint.base.volume, checkpoint.base.name)
         root = decode_root(await self._read_tail(piece, TAIL_BYTES, root_bytes))
         extents = ExtentMap(root.leaf_blocks)
         addresses = root.leaf_addresses()
         await self._load_leaves(extents, addresses)
-        progress = Progress(extents, _ledger(state, root, extents), root.position, root.size)
+        progress = LogState(extents, _ledger(state, root, extents), root.position, root.size)
         progress.time_us = root.time_us
         return progress, addresses
 
@@ -199,7 +199,7 @@ class Recovery:
         await asyncio.gather(*(take(part, group) for part, group in groups))
 
     async def _replay(
-        self, state: VolumeState, progress: Progress, end: ReplayLimit, fresh: list[Entry]
+        self, state: VolumeState, progress: LogState, end: ReplayLimit, fresh: list[Entry]
     ) -> BranchTable:
         """Apply entries in order until `end` or the first missing entry."""
         table = BranchTable(state.rows)
@@ -250,4 +250,4 @@ def grouped(
     return groups
 
 
-__all__ = ["TRAILER_BYTES", "Recovered", "Recovery", "grouped"]
+__all__ = ["TRAILER_BYTES", "RecoveredLog", "Recovery", "grouped"]

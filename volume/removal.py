@@ -41,8 +41,8 @@ async def delete(context: VolumeContext, volume_id: str, after: str = "") -> Non
         _check_no_snapshots(loaded.state)
         end = await find_end(context, loaded.state)
         try:
-            only = loaded if after else None
-            closed = await close_branch(context, end, loaded.state.size, only=only)
+            expected = loaded if after else None
+            closed = await close_branch(context, end, loaded.state.size, expected=expected)
             rows, position = closed.end.table.rows, closed.end.position
             await context.states.swap(
                 loaded, next_state(loaded.state, deleted=True, rows=rows, position=position)

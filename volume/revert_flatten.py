@@ -10,9 +10,9 @@ from core.errors import NotFound
 from volume.checkpointer import Checkpointer
 from volume.context import VolumeContext
 from volume.disk import LogDisk
-from volume.log_state import Progress
+from volume.log_state import LogState
 from volume.log_tail import LogEnd
-from volume.recovery import Recovered
+from volume.recovery import RecoveredLog
 from volume.state import Checkpoint, Revert, VolumeState, next_state, parts_of
 from volume.state_store import VersionedState
 from volume.takeover import close_branch
@@ -24,11 +24,11 @@ async def revert(
     snapshot_id: str,
     owner: str,
     *,
-    only: VersionedState | None = None,
+    expected: VersionedState | None = None,
 ) -> None:
     """Make the end of the log read as the snapshot does, fencing any attachment.
 
-    With `only`, just the writer named in that state may be fenced. PreconditionFailed,
+    With `expected`, just the writer named in that state may be fenced. PreconditionFailed,
     UnknownOutcome and Overtaken indicate a concurrent change, after which the caller must start
     again.
     """
@@ -36,7 +36,7 @@ async def revert(
     pin = state.snapshot(snapshot_id)
     head = await context.recovery.recover(state, state.newest, None)
     end = LogEnd(head.progress.position, head.table)
-    closed = await close_branch(context, end, head.progress.size, only=only)
+    closed = await close_branch(context, end, head.progress.size, expected=expected)
     for entry in closed.entries:
         head.progress.apply(entry)
     target = await context.recovery.recover(state, pin.checkpoint, pin.position)
@@ -44,9 +44,9 @@ async def revert(
     ledger, extents = head.progress.ledger, target.progress.map
     ledger.rebase(extents.live_counts(), position)
     extents.dirty = set(extents.leaves)
-    progress = Progress(extents, ledger, position, pin.size)
+    progress = LogState(extents, ledger, position, pin.size)
     progress.time_us = context.env.wall_us()
-    reverted = Recovered(progress, closed.end.table, {}, 0, [], [])
+    reverted = RecoveredLog(progress, closed.end.table, {}, 0, [], [])
     base = await Checkpointer(context, state.id, reverted, state.newest).store([], base=True)
     retained = state.checkpoints if state.retention_s else ()
     new_state = next_state(

@@ -41,20 +41,20 @@ def new_branch(context: VolumeContext) -> str:
 
 
 async def close_branch(
-    context: VolumeContext, end: LogEnd, size: int, *, only: VersionedState | None = None
+    context: VolumeContext, end: LogEnd, size: int, *, expected: VersionedState | None = None
 ) -> ClosedBranch:
     """Close the log after its last entry.
 
-    With `only`, just the writer named in that state may be fenced. If there is a later writer, the
-    call raises Overtaken, PreconditionFailed or UnknownOutcome.
+    With `expected`, just the writer named in that state may be fenced. If there is a later writer,
+    the call raises Overtaken, PreconditionFailed or UnknownOutcome.
 
     Raises:
         NotFound: The volume does not exist.
         Unavailable: The store does not respond.
     """
-    if only is not None and end.table.last.branch != only.state.writer:
-        await context.states.swap(only, next_state(only.state, rows=end.table.rows))
-        raise Overtaken(only.state.id)
+    if expected is not None and end.table.last.branch != expected.state.writer:
+        await context.states.swap(expected, next_state(expected.state, rows=end.table.rows))
+        raise Overtaken(expected.state.id)
     branch, table, position = new_branch(context), end.table, end.position
     entries: list[Entry] = []
     if "no-end" in context.tuning.broken:
@@ -71,7 +71,7 @@ async def close_branch(
         table = table.extended(BranchRow(sequence + 1, row.volume, stored.successor))
         if stored.successor == branch:
             return ClosedBranch(entries, LogEnd(position, table))
-        if only is not None:
+        if expected is not None:
             raise Overtaken(row.volume)
 
 

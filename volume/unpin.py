@@ -75,4 +75,4 @@ async def _delete_released_objects(context: VolumeContext, volume_id: str, pin: 
         row = recovered.table.row(number)
         await context.objects.remove(row.volume, entry_name(row, number))
 
-    await map_concurrently(numbers, delete, at_once=context.tuning.remove_concurrency)
+    await map_concurrently(numbers, delete, concurrency=context.tuning.remove_concurrency)

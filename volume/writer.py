@@ -76,12 +76,12 @@ class Writer:
         window: ReadView,
         *,
         size: int,
-        noted: Callable[[Entry], None],
+        on_committed: Callable[[Entry], None],
     ) -> None:
         self._env = context.env
         self._tuning = tuning = context.tuning
         self._view = window
-        self._on_committed = noted
+        self._on_committed = on_committed
         self.size = size
         self.volume_id = row.volume
         self._row = row

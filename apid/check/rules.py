@@ -16,9 +16,10 @@ from typing import NamedTuple
 class Rule(NamedTuple):
     """A consistency rule: a query, a message and an optional repair.
 
-    `text` has the columns of `query` in braces, and `mend` describes the repair. If `asked` is
-    true, the repair must be requested by ID. That applies to repairs that destroy unreferenced
-    resources, because the database may have been restored from an older backup.
+    `text` has the columns of `query` in braces, and `repair` describes the repair. If
+    `needs_confirmation` is true, the repair must be requested by ID. That applies to repairs that
+    destroy unreferenced resources, because the database may have been restored from an older
+    backup.
     """
 
     text: str
@@ -79,7 +80,7 @@ VOLUMES: Mapping[str, Rule] = {
         """SELECT id, name, status, volume_id FROM image_image WHERE size > 0
         AND status IN ('active', 'deactivated') AND volume_id NOT IN (SELECT id FROM seen.data)""",
     ),
-    "volume-left-over": Rule(
+    "orphaned-volume-data": Rule(
         "the ring stores volume {id} ({size} bytes) for block storage, but no volume or "
         "snapshot references it",
         """SELECT id, size FROM seen.data WHERE service = 'block-storage' AND id NOT IN (
@@ -88,7 +89,7 @@ VOLUMES: Mapping[str, Rule] = {
         "the volume is removed with its data, unless it is referenced by then",
         needs_confirmation=True,
     ),
-    "image-left-over": Rule(
+    "orphaned-image-data": Rule(
         "the ring stores volume {id} ({size} bytes) for the image service, but no image "
         "references it",
         """SELECT id, size FROM seen.data WHERE service = 'images' AND id NOT IN (
@@ -96,7 +97,7 @@ VOLUMES: Mapping[str, Rule] = {
         "the volume is removed with its data, unless an image references it by then",
         needs_confirmation=True,
     ),
-    "position-left-over": Rule(
+    "orphaned-pin": Rule(
         "the ring retains pin {pin} of volume {volume_id} for {for_id}, which no longer needs it",
         """SELECT volume_id, pin, for_id FROM own_pin
         WHERE volume_id IN (SELECT engine_id FROM block_volume) AND (volume_id, pin) NOT IN (
@@ -172,7 +173,7 @@ ATTACHMENTS: Mapping[str, Rule] = {
         JOIN compute_server s ON s.id = a.instance_id WHERE s.deleted_us > 0""",
         "the attachment is deleted",
     ),
-    "attachment-of-no-server": Rule(
+    "attachment-of-unknown-server": Rule(
         "volume {volume} ({volume_id}) is attached to {server_id}, which is not a known server",
         """SELECT a.id, a.volume_id, v.name AS volume, a.instance_id AS server_id
         FROM block_attachment a JOIN block_volume v ON v.id = a.volume_id
@@ -197,7 +198,7 @@ ATTACHMENTS: Mapping[str, Rule] = {
             FROM block_attachment WHERE status = 'attached')
         WHERE node IN (SELECT name FROM seen.node) AND id NOT IN (SELECT id FROM seen.export)""",
     ),
-    "export-left-over": Rule(
+    "orphaned-export": Rule(
         "the block daemon of node {node} serves volume {volume_id} for attachment {id}, which "
         "has ended",
         """SELECT id, volume_id, node, clients = 0 AS certain FROM seen.export
@@ -208,28 +209,28 @@ ATTACHMENTS: Mapping[str, Rule] = {
 
 INTERFACES: Mapping[str, Rule] = {
     "interface-without-port": Rule(
-        "server {server} ({server_id}) has an interface {mac} at port {port_id}, but there is "
+        "server {server} ({server_id}) has an interface {mac} on port {port_id}, but there is "
         "no such port",
         """SELECT id, server_id, server, mac, port_id FROM interface
         WHERE port_id != '' AND port_id NOT IN (SELECT id FROM network_port)""",
         "the interface is removed, as when a port is deleted",
     ),
-    "interface-at-free-port": Rule(
-        "server {server} ({server_id}) has an interface at port {port_id}, but the port is "
+    "interface-on-unassigned-port": Rule(
+        "server {server} ({server_id}) has an interface on port {port_id}, but the port is "
         "not assigned to any device",
         """SELECT n.id, n.server_id, n.server, n.port_id FROM interface n
         JOIN network_port p ON p.id = n.port_id WHERE p.device_id = '' AND n.vm_state != 'error'""",
         "the port is reassigned to the server",
     ),
-    "interface-at-port-of-another": Rule(
-        "server {server} ({server_id}) has an interface at port {port_id}, but the port "
+    "interface-port-owner-mismatch": Rule(
+        "server {server} ({server_id}) has an interface on port {port_id}, but the port "
         "belongs to {device_id}",
         """SELECT n.id, n.server_id, n.server, n.port_id, p.device_id FROM interface n
         JOIN network_port p ON p.id = n.port_id WHERE p.device_id NOT IN ('', n.server_id)
         AND n.vm_state != 'error'""",
     ),
     "interface-addresses": Rule(
-        "the addresses of server {server} ({server_id}) at port {port_id} differ from the "
+        "the addresses of server {server} ({server_id}) on port {port_id} differ from the "
         "port's addresses",
         """SELECT id, server_id, server, port_id FROM interface n
         WHERE port_id IN (SELECT id FROM network_port) AND (
@@ -247,7 +248,7 @@ INTERFACES: Mapping[str, Rule] = {
         WHERE port_id IS NOT NULL)""",
         "the port is released; delete it if you do not need it",
     ),
-    "port-of-no-server": Rule(
+    "port-of-unknown-server": Rule(
         "port {name} ({id}) belongs to {server_id}, which is not a known server",
         """SELECT id, name, device_id AS server_id FROM network_port
         WHERE device_owner LIKE 'compute:%' AND device_id != '' AND device_id NOT IN (SELECT id
@@ -281,7 +282,7 @@ INTERFACES: Mapping[str, Rule] = {
             AND device_id NOT IN (SELECT id FROM network_router))""",
         "the port is removed",
     ),
-    "floating-address-without-port": Rule(
+    "floating-ip-without-port": Rule(
         "floating IP {address} ({id}) is associated with port {port_id}, but there is no such port",
         """SELECT id, floating_ip_address AS address, port_id FROM network_floatingip
         WHERE port_id NOT IN (SELECT id FROM network_port)""",
@@ -290,19 +291,19 @@ INTERFACES: Mapping[str, Rule] = {
 }
 
 HOSTS: Mapping[str, Rule] = {
-    "server-on-no-host": Rule(
+    "server-on-unknown-host": Rule(
         "server {name} ({id}) is on host {host}, but there is no such host",
         """SELECT id, name, host FROM server
         WHERE host != '' AND host NOT IN (SELECT name FROM compute_host)""",
     ),
     "server-stuck": Rule(
         "server {name} ({id}) is {vm_state} and {task}, but no job is processing it",
-        """SELECT id, name, vm_state, coalesce(task_state, 'not made yet') AS task,
+        """SELECT id, name, vm_state, coalesce(task_state, 'not yet created') AS task,
         task_state = 'deleting' AS certain FROM server
         WHERE task_state IS NOT NULL OR vm_state = 'building'""",
         "the deletion resumes",
     ),
-    "machine-missing": Rule(
+    "guest-missing": Rule(
         "server {name} ({id}) is {vm_state} on host {host}, but the host does not have its "
         "guest{fault}",
         """SELECT id, name, vm_state, host,
@@ -311,20 +312,20 @@ HOSTS: Mapping[str, Rule] = {
         WHERE vm_state IN ('active', 'stopped', 'paused') AND host IN (SELECT name FROM seen.host)
         AND (id, host) NOT IN (SELECT server_id, host FROM seen.machine)""",
     ),
-    "machine-unknown": Rule(
+    "guest-unknown": Rule(
         "host {host} has a guest {id}, but there is no such server",
         """SELECT server_id AS id, host FROM seen.machine
         WHERE server_id NOT IN (SELECT id FROM server)""",
         "the host removes the guest",
         needs_confirmation=True,
     ),
-    "machine-elsewhere": Rule(
+    "guest-on-wrong-host": Rule(
         "host {host} has a guest for server {name} ({server_id}), which is on {place}",
         """SELECT m.server_id, m.host, s.name, coalesce(s.host, 'no host') AS place
         FROM seen.machine m JOIN server s ON s.id = m.server_id
         WHERE m.host NOT IN (coalesce(s.host, ''), coalesce(s.old_host, ''))""",
     ),
-    "machine-not-removed": Rule(
+    "guest-not-removed": Rule(
         "host {host} has not completed the requested removal of the guest of server {name} "
         "({server_id})",
         """SELECT t.server_id, t.host, s.name FROM seen.now, compute_sent_state t
@@ -332,7 +333,7 @@ HOSTS: Mapping[str, Rule] = {
         WHERE t.host IN (SELECT name FROM seen.host) AND s.updated_us < us - 120000000
         AND (s.deleted_us > 0 OR t.host NOT IN (coalesce(s.host, ''), coalesce(s.old_host, '')))""",
     ),
-    "machine-lacks-disk": Rule(
+    "guest-lacks-disk": Rule(
         "server {server} ({server_id}) has volume {volume_id} as {device}, but its guest on "
         "host {host} does not",
         """SELECT d.id, d.server_id, d.server, d.volume_id, d.device, d.host FROM disk d
@@ -340,15 +341,15 @@ HOSTS: Mapping[str, Rule] = {
         WHERE d.vm_state != 'error' AND d.plugged AND d.host IN (SELECT name FROM seen.host)
         AND (d.attachment_id, m.host) NOT IN (SELECT device_id, host FROM seen.plugged)""",
     ),
-    "machine-lacks-interface": Rule(
-        "server {server} ({server_id}) has an interface at port {port_id}, but its guest on "
+    "guest-lacks-interface": Rule(
+        "server {server} ({server_id}) has an interface on port {port_id}, but its guest on "
         "host {host} does not",
         """SELECT n.id, n.server_id, n.server, n.port_id, n.host FROM interface n
         JOIN seen.machine m ON m.server_id = n.server_id AND m.host = n.host
         WHERE n.vm_state != 'error' AND n.host IN (SELECT name FROM seen.host)
         AND (n.port_id, m.host) NOT IN (SELECT device_id, host FROM seen.plugged)""",
     ),
-    "machine-has-foreign-device": Rule(
+    "guest-has-unknown-device": Rule(
         "the guest of server {server} ({server_id}) on host {host} has a device {device_id} "
         "that the server does not list",
         """SELECT p.server_id, s.name AS server, p.host, p.device_id FROM seen.plugged p
@@ -357,14 +358,14 @@ HOSTS: Mapping[str, Rule] = {
         SELECT attachment_id FROM compute_disk WHERE attachment_id IS NOT NULL UNION ALL
         SELECT port_id FROM compute_nic WHERE port_id IS NOT NULL)""",
     ),
-    "server-without-room": Rule(
-        "server {name} ({id}) is on host {host}, where no room is kept for it",
+    "server-without-allocation": Rule(
+        "server {name} ({id}) is on host {host}, but has no resource allocation there",
         """SELECT id, name, host FROM server WHERE host IN (SELECT name FROM compute_host)
         AND vm_state != 'error' AND id NOT IN (SELECT consumer_id FROM compute_allocation)""",
         "resources are allocated for the server's flavor",
     ),
     # The allocation from before a resize is kept until the resize is confirmed.
-    "room-of-no-server": Rule(
+    "orphaned-allocation": Rule(
         "host {host} still has an allocation for {consumer_id}, a deleted server or finished "
         "migration",
         """SELECT DISTINCT a.consumer_id, coalesce(h.name, a.provider_id) AS host
@@ -374,7 +375,7 @@ HOSTS: Mapping[str, Rule] = {
         SELECT id FROM server WHERE old_flavor IS NOT NULL AND old_flavor != 'null'))""",
         "the allocation is released",
     ),
-    "room-counted-wrongly": Rule(
+    "usage-mismatch": Rule(
         "host {host} counts {used} {resource_class} as used, but its servers use {sum}",
         """SELECT i.id, i.provider_id, i.resource_class, i.used, coalesce(sum(a.used), 0) AS sum,
         coalesce(h.name, i.provider_id) AS host FROM compute_inventory i
@@ -384,11 +385,11 @@ HOSTS: Mapping[str, Rule] = {
         "the usage is recalculated",
     ),
     "job-overdue": Rule(
-        "{kind} of {subject} should have ended long ago",
+        "{kind} of {subject} is past its deadline",
         """SELECT kind, subject_id AS subject FROM job, seen.now
         WHERE deadline_us + 300000000 < us""",
     ),
-    "job-of-nothing": Rule(
+    "orphaned-job": Rule(
         "{kind} of {subject} is still pending, but {subject} does not exist",
         """SELECT kind, subject_id AS subject FROM job, seen.now WHERE lease_us < us - 60000000
         AND kind NOT IN ('volume.tidy', 'volume.unpin', 'volume.discard') AND subject_id NOT IN (

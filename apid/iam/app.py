@@ -203,5 +203,5 @@ def create_app(identity_service: Authority, policy: Policy, service: Service, ad
         policy=policy,
         authenticate=sigv4_authenticator(identity_service, service.name),
         address=address,
-        dialect=ApiConventions(partial(query_protocol.error_response, service.namespace)),
+        conventions=ApiConventions(partial(query_protocol.error_response, service.namespace)),
     )

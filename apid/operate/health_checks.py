@@ -99,7 +99,7 @@ def process_finding(row: dict[str, Any]) -> Finding:
     restarts = (
         f", restarted {restart_count} time{'s' * (restart_count != 1)}" if restart_count else ""
     )
-    text = "serves" if row["ready"] else f"is not ready; see `ringstack logs {name}`"
+    text = "is running" if row["ready"] else f"is not ready; see `ringstack logs {name}`"
     return Finding(name, bool(row["ready"]), text + restarts)
 
 
@@ -152,7 +152,7 @@ async def check_nodes(env: Env, installation: Installation) -> list[Finding]:
         Finding(
             f"node {row['name']}",
             row["up"],
-            f"answers, ring {row['ring']}" if row["up"] else "does not respond",
+            f"responds, ring epoch {row['ring']}" if row["up"] else "does not respond",
         )
         for row in rows
     ]
@@ -248,7 +248,10 @@ def _device_advice(path: Path, daemon: str) -> str:
     cause = f"For the cause, see `ringstack logs {daemon}`"
     if not path.is_dir():
         cause = f"{path} does not exist: mount its disk, or move it back"
-    return f"; others stand in. {cause}. It is used again by itself once it is well"
+    return (
+        f"; handoff devices take its writes. {cause}. It is used again automatically once it "
+        "recovers"
+    )
 
 
 def device_finding(status: wire.DeviceStatus, daemon: str, path: Path = Path("/")) -> Finding:

@@ -30,15 +30,17 @@ from store.statuses import statuses_of
 SAMPLE_INTERVAL_S = 2.0
 
 
-async def sample_cluster(cluster: Cluster, *, hurried: bool = False) -> ClusterState:
+async def sample_cluster(cluster: Cluster, *, skip_unresponsive: bool = False) -> ClusterState:
     """Query all responding devices and return the cluster state.
 
-    If `hurried` is true, a device that does not report its status within two seconds counts as
-    unresponsive.
+    If `skip_unresponsive` is true, a device that does not report its status within two
+    seconds counts as unresponsive.
     """
     epoch = cluster.epoch  # The ring may change during the queries.
     statuses = {status.device: status for status in await statuses_of(cluster)}
-    targets = [target for target in cluster.targets if target.device in statuses or not hurried]
+    targets = [
+        target for target in cluster.targets if target.device in statuses or not skip_unresponsive
+    ]
     tables, doubts = await asyncio.gather(fetch_all(targets), doubts_of(targets))
     return ClusterState(epoch, tables, measure(epoch, tables), doubts, statuses)
 

@@ -84,7 +84,7 @@ def check_primary_node(installation: Installation) -> None:
     """Raise Conflict unless this is the primary node and no rename is unfinished."""
     if (installation.data / RENAMING).exists():
         raise Conflict(
-            "Renaming", "a name or zone change was cut off: run `ringstack up` to complete it"
+            "Renaming", "a name or zone change was interrupted: run `ringstack up` to complete it"
         )
     if not installation.exists or installation.config().cluster_listen is None:
         return
@@ -95,10 +95,10 @@ def check_primary_node(installation: Installation) -> None:
         )
 
 
-def add_device(installation: Installation, requested: NewDevice, *, made: bool = False) -> Device:
+def add_device(installation: Installation, requested: NewDevice, *, create: bool = False) -> Device:
     """Stage a new device.
 
-    If `made` is true, create its directory if it is missing.
+    If `create` is true, create its directory if it is missing.
 
     Raises:
         RingstackError: The device cannot be added.
@@ -115,7 +115,7 @@ def add_device(installation: Installation, requested: NewDevice, *, made: bool =
             zone=requested.zone,
             node=requested.node,
             address=requested.address or _next_address(installation, requested.node, draft.devices),
-            path=_prepare_device_path(installation, requested, draft.devices, made=made),
+            path=_prepare_device_path(installation, requested, draft.devices, create=create),
             weight=requested.weight,
         )
         store.write_draft(draft.with_device(device))
@@ -123,7 +123,7 @@ def add_device(installation: Installation, requested: NewDevice, *, made: bool =
 
 
 def _prepare_device_path(
-    installation: Installation, requested: NewDevice, devices: tuple[Device, ...], *, made: bool
+    installation: Installation, requested: NewDevice, devices: tuple[Device, ...], *, create: bool
 ) -> str:
     """Return the device's directory, validating it if it is on this machine.
 
@@ -138,7 +138,7 @@ def _prepare_device_path(
     for device in devices_of(devices, requested.node):
         if installation.device_path(device.path) == directory:
             raise Refused("DeviceTwice", f"{directory} is already device {device.id}")
-    if made and not directory.is_dir():
+    if create and not directory.is_dir():
         try:
             make_directory(directory)
             chown_to_owner(directory, of=installation.data)
@@ -149,8 +149,8 @@ def _prepare_device_path(
     if not directory.is_dir() or not installation.accepts_device(directory):
         raise Refused(
             "NoDevice",
-            f"{directory} is no empty directory for a device of node {requested.node}: mount "
-            "a disk there first, or have the command make one: ringstack ring add --path "
+            f"{directory} is not an empty directory on node {requested.node}: mount "
+            "a disk there first, or create the directory with: ringstack ring add --path "
             "DIRECTORY",
         )
     check_writable(directory)
@@ -443,7 +443,7 @@ def abort_change(installation: Installation, now_us: int) -> None:
     with store.locked():
         goal, current = store.goal(), store.current()
         if goal is None or current is None:
-            raise Conflict("NothingMoves", "no change of the ring is under way")
+            raise Conflict("NothingMoves", "no ring change is in progress")
         before = store.load(goal.from_epoch)
         draft = Draft(before.settings, before.policies, before.devices, store.draft().lost)
         if not current.joint:

@@ -32,7 +32,8 @@ def staged_changes(draft: Draft, current: Epoch | Draft | None) -> list[str]:
     for device_id in sorted(old.keys() & new.keys()):
         before, after = dataclasses.asdict(old[device_id]), dataclasses.asdict(new[device_id])
         lines += [
-            f"device {device_id}: {field} {_format_value(before[field])} to {_format_value(after[field])}"
+            f"device {device_id}: {field} {_format_value(before[field])} "
+            f"to {_format_value(after[field])}"
             for field in before
             if before[field] != after[field]
         ]

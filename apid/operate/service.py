@@ -134,10 +134,12 @@ class Service:
         return await self.env.offload(lambda: slowest(self.installation.logs))
 
     async def _sample_ring(self) -> RingSnapshot:
-        live = await sample_cluster(self.cluster, hurried=True)
+        live = await sample_cluster(self.cluster, skip_unresponsive=True)
         if live.state.lagging:
             await asyncio.sleep(SETTLE_S)
-            live = with_persistent_lag(live, await sample_cluster(self.cluster, hurried=True))
+            live = with_persistent_lag(
+                live, await sample_cluster(self.cluster, skip_unresponsive=True)
+            )
         progress = await self._monitor.progress(live.tables)
         now = pending_copies(live.epoch, live.tables) if progress is not None else frozenset()
         goal = self.store.goal()

@@ -130,7 +130,7 @@ def _next_register_step(copies: list[Copy]) -> str:
         return "repair brings the lagging copies up to date within a pass"
     if any(copy.state == "silent" for copy in copies):
         return "the unresponsive device catches up when it responds again"
-    return "nothing: every replica agrees"
+    return "nothing: all replicas agree"
 
 
 async def _explain_blob(placement: Placement, extent: Extent, *, paused: bool) -> dict[str, Any]:
@@ -179,7 +179,7 @@ async def _piece_state(target: Target, blob: bytes, piece: int) -> str:
 
 def _next_blob_step(missing: list[Copy], *, moving: bool, paused: bool) -> str:
     if not missing:
-        return "nothing: it is complete"
+        return "nothing: the blob is complete"
     if any(copy.state == "silent" for copy in missing):
         return (
             "a device does not respond; repair completes the blob when the device responds or "

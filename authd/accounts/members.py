@@ -101,9 +101,7 @@ async def _create_identity(db: Connection, row: Row, now_us: int) -> None:
         "enabled": True,
         "default_project_id": None,
         "options": {},
-        "extra": {
-            "description": f"{row['name']}, a user of IAM in the project {project_row['name']}"
-        },
+        "extra": {"description": f"IAM user {row['name']} of project {project_row['name']}"},
         "created_us": now_us,
         "active_us": now_us,
         "failed_count": 0,

@@ -240,7 +240,10 @@ async def put_inline(
     )
     max_size = INLINE_CHARS_MAX[entity["kind"]]
     if size > max_size:
-        message = f"Maximum policy size of {max_size} bytes exceeded for {entity['kind']} {entity['name']}"
+        message = (
+            f"Maximum policy size of {max_size} bytes exceeded "
+            f"for {entity['kind']} {entity['name']}"
+        )
         raise Refused("LimitExceeded", message)
     conditions = (inline_policy.c.member_id == entity["id"], inline_policy.c.name == name)
     await rows.delete(db, inline_policy, *conditions)

@@ -64,9 +64,9 @@ ATTRIBUTES: Attributes = {
     "description": nullable(text()),
     "expires_at": nullable(text()),
     "project_id": nullable(ID),
-    "roles": array(ROLE, most=200),
+    "roles": array(ROLE, maximum=200),
     "unrestricted": nullable(boolean),
-    "access_rules": array(RULE, most=RULES_MAX),
+    "access_rules": array(RULE, maximum=RULES_MAX),
     "system": nullable(text()),
 }
 CREATE = ObjectSchema(

@@ -44,7 +44,7 @@ LOGIN = ObjectSchema(
     {
         "auth": ObjectSchema(
             {
-                "identity": ObjectSchema({"methods": array(text(1, 64), most=16)}, ["methods"]),
+                "identity": ObjectSchema({"methods": array(text(1, 64), maximum=16)}, ["methods"]),
                 "scope": any_value,
             },
             ["identity"],

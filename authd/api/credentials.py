@@ -21,7 +21,7 @@ from core.sql import rows
 from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
-    "blob": text(most=65_536),
+    "blob": text(maximum=65_536),
     "project_id": nullable(ID),
     "type": text(1, 255),
     "user_id": ID,
@@ -149,7 +149,9 @@ class Credentials:
             blob = credentials.parse_ec2_blob(row["blob"])
             row["id"] = credentials.ec2_id(blob["access"])
             if any(blob.get(name) for name in credentials.DELEGATION_FIELDS):
-                raise bad_request("An EC2 credential cannot name a delegation by itself.")
+                raise bad_request(
+                    "The blob must not set trust_id, app_cred_id, access_token_id or access_id."
+                )
         async with self._database.write() as db:
             await users.get(db, row["user_id"])
             await credentials.create(db, self._vault, row)

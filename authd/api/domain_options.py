@@ -123,7 +123,7 @@ class DomainOptions:
         if option is None:
             return {"config": {"security_compliance": requirements}}
         if option not in requirements:
-            raise domain_options.invalid_config(f"{option} is not among {', '.join(COMPLIANCE)}")
+            raise domain_options.invalid_config(f"{option} is not one of {', '.join(COMPLIANCE)}")
         return {"config": {option: requirements[option]}}
 
 

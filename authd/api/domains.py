@@ -29,7 +29,7 @@ ATTRIBUTES: Attributes = {
     "description": nullable(DESCRIPTION),
     "enabled": boolean,
     "options": immutable.OPTIONS,
-    "tags": array(text(1, 255, pattern="[^,/]*"), most=80, unique=True),
+    "tags": array(text(1, 255, pattern="[^,/]*"), maximum=80, unique=True),
     "explicit_domain_id": ID,
 }
 CREATE = ObjectSchema({"domain": ObjectSchema(ATTRIBUTES, ["name"])}, ["domain"], more=False)

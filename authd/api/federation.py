@@ -47,7 +47,7 @@ IDP_ATTRIBUTES: Attributes = {
     "description": nullable(DESCRIPTION),
     "enabled": boolean,
     "domain_id": nullable(ID),
-    "remote_ids": nullable(array(text(1, 255), most=100, unique=True)),
+    "remote_ids": nullable(array(text(1, 255), maximum=100, unique=True)),
     "authorization_ttl": nullable(integer(0, MINUTES_MAX)),
 }
 IDP_BODY = ObjectSchema({IDP: ObjectSchema(IDP_ATTRIBUTES, more=False)}, [IDP], more=False)

@@ -27,7 +27,9 @@ REQUIRED = ["service_id", "resource_name"]
 REGISTER = ObjectSchema(
     {
         "registered_limits": array(
-            ObjectSchema(REGISTERED, [*REQUIRED, "default_limit"], more=False), least=1, most=1000
+            ObjectSchema(REGISTERED, [*REQUIRED, "default_limit"], more=False),
+            minimum=1,
+            maximum=1000,
         )
     },
     ["registered_limits"],
@@ -48,8 +50,8 @@ CREATE = ObjectSchema(
     {
         "limits": array(
             ObjectSchema(OWNER_ATTRIBUTES, [*REQUIRED, "resource_limit"], more=False),
-            least=1,
-            most=1000,
+            minimum=1,
+            maximum=1000,
         )
     },
     ["limits"],

@@ -17,7 +17,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-ATTRIBUTES: Attributes = {"blob": text(most=65_536), "type": text(1, 255)}
+ATTRIBUTES: Attributes = {"blob": text(maximum=65_536), "type": text(1, 255)}
 CREATE = ObjectSchema(
     {"policy": ObjectSchema(ATTRIBUTES, ["blob", "type"])}, ["policy"], more=False
 )

@@ -35,7 +35,7 @@ ATTRIBUTES: Attributes = {
     "enabled": boolean,
     "is_domain": boolean,
     "options": immutable.OPTIONS,
-    "tags": array(text(1, 255, pattern="[^,/]*"), most=80, unique=True),
+    "tags": array(text(1, 255, pattern="[^,/]*"), maximum=80, unique=True),
 }
 CREATE = ObjectSchema({"project": ObjectSchema(ATTRIBUTES, ["name"])}, ["project"], more=False)
 UPDATE = ObjectSchema(

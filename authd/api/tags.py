@@ -18,7 +18,9 @@ from core.sql.rows import Row
 
 NAME = re.compile(r"[^,/]{1,255}")
 TAG = text(1, 255, pattern=r"[^,/]*")
-REPLACE = ObjectSchema({"tags": array(TAG, most=tags.COUNT_MAX, unique=True)}, ["tags"], more=False)
+REPLACE = ObjectSchema(
+    {"tags": array(TAG, maximum=tags.COUNT_MAX, unique=True)}, ["tags"], more=False
+)
 
 
 class Tags:

@@ -43,7 +43,7 @@ ATTRIBUTES: Attributes = {
     "expires_at": nullable(text()),
     "allow_redelegation": nullable(boolean),
     "redelegation_count": nullable(integer(0, 2**31 - 1)),
-    "roles": array(ROLE, most=200),
+    "roles": array(ROLE, maximum=200),
 }
 CREATE = ObjectSchema(
     {"trust": ObjectSchema(ATTRIBUTES, ["trustor_user_id", "trustee_user_id", "impersonation"])},

@@ -47,7 +47,7 @@ OPTIONS = ObjectSchema(
         "ignore_user_inactivity": nullable(boolean),
         "lock_password": nullable(boolean),
         "multi_factor_auth_enabled": nullable(boolean),
-        "multi_factor_auth_rules": nullable(array(array(text(1, 64), least=1, unique=True))),
+        "multi_factor_auth_rules": nullable(array(array(text(1, 64), minimum=1, unique=True))),
     },
     more=False,
 )
@@ -245,7 +245,7 @@ class Users:
             domain = await rows.by_id(db, domains.TABLE, row["domain_id"]) if row else None
         enabled_user = row if row and row["enabled"] and domain and domain["enabled"] else None
         current = await logins.check_password(
-            self._service, enabled_user, attributes["original_password"], source, expired_too=True
+            self._service, enabled_user, attributes["original_password"], source, allow_expired=True
         )
         assert row is not None
         settings, now_us = self._service.settings, self._service.now_us()
@@ -298,7 +298,7 @@ class Users:
             now_us=now_us,
             self_service=self_service,
             expires_us=row["expires_us"],
-            kept=settings.unique_last_password_count,
+            history_size=settings.unique_last_password_count,
         )
 
     async def _check_history(self, source: LoginSource, password: str) -> None:

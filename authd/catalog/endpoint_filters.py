@@ -45,7 +45,9 @@ async def is_linked(db: Connection, table: sa.Table, **values: str) -> bool:
 async def link(db: Connection, table: sa.Table, **values: str) -> None:
     """Create a project association, or raise a 409 Fault if it exists."""
     if await is_linked(db, table, **values):
-        raise conflict("Conflict occurred attempting to store a project association - it exists.")
+        raise conflict(
+            "Conflict occurred attempting to store a project association - Duplicate entry."
+        )
     await rows.insert(db, table, values)
 
 

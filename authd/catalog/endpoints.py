@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from authd.catalog import render as catalogs
+from authd.catalog import render as catalog_render
 from authd.tables import catalog, policy
 from core.api.fault import bad_request, not_found
 from core.sql import rows
@@ -24,7 +24,7 @@ async def get(db: Connection, endpoint_id: str) -> Row:
 
 def check_url(url: str) -> None:
     """Raise a 400 Fault if the URL has an unknown placeholder."""
-    filled = catalogs.expand_url(url, URL_PLACEHOLDERS)
+    filled = catalog_render.expand_url(url, URL_PLACEHOLDERS)
     if filled is None or "$(" in filled or "%(" in filled:
         raise bad_request(f"Invalid URL for an endpoint: {url[:200]}")
 

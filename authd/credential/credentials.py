@@ -132,7 +132,9 @@ async def create(db: Connection, vault: Vault, row: Row) -> None:
             "exceeded for user."
         )
     if await rows.by_id(db, TABLE, row["id"]) is not None:
-        raise conflict(f"Conflict occurred attempting to store credential - {row['id']} exists.")
+        raise conflict(
+            f"Conflict occurred attempting to store credential - {row['id']} already exists."
+        )
     encrypted = await _encrypt_row(db, vault, row)
     await rows.insert(db, TABLE, encrypted)
 
@@ -148,7 +150,9 @@ async def _encrypt_row(db: Connection, vault: Vault, row: Row) -> Row:
         lookup = ec2_id(parse_ec2_blob(row["blob"])["access"])
         for other in await rows.filter_by(db, TABLE, lookup=lookup):
             if other["id"] != row["id"]:
-                raise conflict("Conflict occurred attempting to store credential - it exists.")
+                raise conflict(
+                    "Conflict occurred attempting to store credential - Duplicate entry."
+                )
     columns = {name: value for name, value in row.items() if name != "blob"}
     return {**columns, "encrypted_blob": vault.encrypt(row["id"], row["blob"]), "lookup": lookup}
 

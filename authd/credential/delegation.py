@@ -38,7 +38,7 @@ def reject_for_application_credentials(identity: Identity, *, change: bool) -> N
                 "application credentials."
             )
     elif identity.trust_id or is_delegated(identity):
-        raise forbidden("Application credentials cannot be managed by delegation.")
+        raise forbidden("Delegated tokens cannot manage application credentials.")
 
 
 def reject_for_trusts(identity: Identity) -> None:

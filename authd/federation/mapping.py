@@ -41,7 +41,7 @@ _LOCAL = ObjectSchema(
         "domain": _DOMAIN,
         "projects": array(
             ObjectSchema(
-                {"name": text(1), "roles": array(_ROLE, least=1)}, ["name", "roles"], more=False
+                {"name": text(1), "roles": array(_ROLE, minimum=1)}, ["name", "roles"], more=False
             )
         ),
     },
@@ -60,9 +60,9 @@ _REMOTE = ObjectSchema(
     more=False,
 )
 _RULE = ObjectSchema(
-    {"local": array(_LOCAL), "remote": array(_REMOTE, least=1)}, ["local", "remote"], more=False
+    {"local": array(_LOCAL), "remote": array(_REMOTE, minimum=1)}, ["local", "remote"], more=False
 )
-RULES = array(_RULE, least=1, most=1000)
+RULES = array(_RULE, minimum=1, maximum=1000)
 CONDITION_KEYS = ("any_one_of", "not_any_of", "blacklist", "whitelist")
 
 Values = Sequence[Sequence[str]]

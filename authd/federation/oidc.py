@@ -103,7 +103,7 @@ class OpenIdConnect:
         provider = self.provider(idp_id)
         if len(token) > TOKEN_CHARS_MAX:
             raise unauthorized()
-        metadata = await self._get_metadata(provider, again=False)
+        metadata = await self._get_metadata(provider, refresh=False)
         if token.count(".") == 2:
             claims = await self._verify_jwt(provider, metadata, token)
         else:
@@ -124,7 +124,7 @@ class OpenIdConnect:
             kid = jwt.get_unverified_header(token).get("kid")
             key = _find_key(metadata.keys, kid)
             if key is None:
-                key = _find_key((await self._get_metadata(provider, again=True)).keys, kid)
+                key = _find_key((await self._get_metadata(provider, refresh=True)).keys, kid)
             if key is None:
                 raise unauthorized()
             claims: dict[str, Any] = jwt.decode(
@@ -173,16 +173,16 @@ class OpenIdConnect:
         except Fault:
             return {}  # An ID token gives no access to the userinfo endpoint.
 
-    async def _get_metadata(self, provider: Provider, *, again: bool) -> _ProviderMetadata:
+    async def _get_metadata(self, provider: Provider, *, refresh: bool) -> _ProviderMetadata:
         """Return the provider's metadata and keys, refetching them if they are stale.
 
-        Pass `again` after a key lookup fails, to refetch sooner.
+        Pass `refresh` after a key lookup fails, to refetch sooner.
         """
         import jwt
 
         metadata = self._metadata_cache.get(provider.issuer)
         now_us = self._env.wall_us()
-        max_age_us = KEYS_REFETCH_US if again else KEYS_TTL_US
+        max_age_us = KEYS_REFETCH_US if refresh else KEYS_TTL_US
         if metadata is not None and now_us - metadata.fetched_us < max_age_us:
             return metadata
         base = provider.issuer.rstrip("/")
@@ -224,7 +224,7 @@ class OpenIdConnect:
             ValueError,
         ) as error:  # ValueError: the token is not a valid header value.
             # Login is unauthenticated, so the reason goes only to the log.
-            reason = error.message if isinstance(error, Unavailable) else "a header cannot be sent"
+            reason = error.message if isinstance(error, Unavailable) else "invalid header value"
             log.warning("request to the identity provider at %s failed: %s", url, reason)
             raise Fault(503, "The identity provider does not respond.") from None
         if reply.status != 200:

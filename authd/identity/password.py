@@ -48,7 +48,7 @@ class Hasher:
         Raises:
             Fault: The source has too many queued requests (429).
         """
-        async with self._queue.slot(source, familiar=True):
+        async with self._queue.slot(source, known_source=True):
             return await self.hash_now(password)
 
     async def hash_now(self, password: str) -> str:
@@ -60,7 +60,7 @@ class Hasher:
 
     def check_capacity(self, source: LoginSource) -> None:
         """Raise a 429 Fault if the source has too many queued requests."""
-        self._queue.check_capacity(source, familiar=source in self._known_addresses)
+        self._queue.check_capacity(source, known_source=source in self._known_addresses)
 
     async def verify(self, password: str, stored: str | None, source: LoginSource) -> bool:
         """Return True if the password matches the stored hash.
@@ -81,7 +81,7 @@ class Hasher:
 
     async def _verify(self, source: LoginSource, password: str, stored: str | None) -> bool:
         self.verified += 1
-        async with self._queue.slot(source, familiar=source in self._known_addresses):
+        async with self._queue.slot(source, known_source=source in self._known_addresses):
             if not self._dummy_hash:
                 self._dummy_hash = await self.hash_now("")
             expected_hash = self._dummy_hash if stored is None else stored

@@ -96,12 +96,12 @@ async def set_password(
     now_us: int,
     self_service: bool,
     expires_us: int | None = None,
-    kept: int = 1,
+    history_size: int = 1,
 ) -> None:
     """Set a user's password, and revoke the tokens issued before.
 
-    The history retains the `kept` newest passwords, including this one. An administrator's reset
-    also clears a lockout.
+    The history retains the `history_size` newest passwords, including this one.
+    An administrator's reset also clears a lockout.
     """
     await rows.insert(
         db,
@@ -114,7 +114,7 @@ async def set_password(
             "self_service": self_service,
         },
     )
-    for old in (await password_history(db, user_id))[max(1, kept) :]:
+    for old in (await password_history(db, user_id))[max(1, history_size) :]:
         await rows.delete(db, PASSWORDS, PASSWORDS.c.id == old["id"])
     if not self_service:
         await rows.update(db, TABLE, user_id, {"failed_count": 0})

@@ -57,14 +57,14 @@ class WaitQueue:
         return 0 if child is None else child.waiting(path[1:])
 
 
-def _path(source: LoginSource, *, familiar: bool) -> tuple[str, str, str]:
-    return ("familiar" if familiar else "strange", *source)
+def _path(source: LoginSource, *, known_source: bool) -> tuple[str, str, str]:
+    return ("familiar" if known_source else "strange", *source)
 
 
 class FairQueue:
     """A fixed number of slots with a fair wait queue.
 
-    In all methods, `familiar` is True if the source has authenticated successfully before.
+    In all methods, `known_source` is True if the source has authenticated successfully before.
     """
 
     def __init__(self, slots: int) -> None:
@@ -72,31 +72,31 @@ class FairQueue:
         self._queue = WaitQueue()
 
     @contextlib.asynccontextmanager
-    async def slot(self, source: LoginSource, *, familiar: bool) -> AsyncIterator[None]:
+    async def slot(self, source: LoginSource, *, known_source: bool) -> AsyncIterator[None]:
         """Acquire and hold a slot, or raise a 429 Fault if too many requests wait."""
         if self._free:
             self._free -= 1
         else:
-            await self._wait(source, familiar=familiar)
+            await self._wait(source, known_source=known_source)
         try:
             yield
         finally:
             self._release()
 
-    def check_capacity(self, source: LoginSource, *, familiar: bool) -> None:
+    def check_capacity(self, source: LoginSource, *, known_source: bool) -> None:
         """Raise a 429 Fault if too many requests wait.
 
         This lets callers reject a request before any database lookup.
         """
-        path = _path(source, familiar=familiar)
-        if self._queue.waiting(path if familiar else path[:2]) >= WAITING_MAX:
+        path = _path(source, known_source=known_source)
+        if self._queue.waiting(path if known_source else path[:2]) >= WAITING_MAX:
             retry = (("Retry-After", str(RETRY_S)),)
             raise Fault(429, "Too many concurrent logins. Try again in a moment.", headers=retry)
 
-    async def _wait(self, source: LoginSource, *, familiar: bool) -> None:
-        self.check_capacity(source, familiar=familiar)
+    async def _wait(self, source: LoginSource, *, known_source: bool) -> None:
+        self.check_capacity(source, known_source=known_source)
         ticket: Ticket = asyncio.get_running_loop().create_future()
-        self._queue.add(_path(source, familiar=familiar), ticket)
+        self._queue.add(_path(source, known_source=known_source), ticket)
         try:
             await ticket
         except asyncio.CancelledError:

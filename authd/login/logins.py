@@ -28,7 +28,7 @@ async def check_password(
     password: str,
     source: LoginSource,
     *,
-    expired_too: bool = False,
+    allow_expired: bool = False,
 ) -> Row:
     """Verify a password and return the user's current password row.
 
@@ -48,14 +48,16 @@ async def check_password(
     user_source = source._replace(name=user["id"]) if user else source
     address_failures = service.known_addresses.failures(user_source)
     matches = await _record_attempt(
-        service, user if stored else None, address_failures, fits=matches
+        service, user if stored else None, address_failures, password_matches=matches
     )
     if not matches or user is None or stored is None:
         raise unauthorized()
     service.known_addresses.record_success(source)
     service.known_addresses.record_success(user_source)
     now_us = service.now_us()
-    if not expired_too and password_rules.is_expired(user["options"], stored["expires_us"], now_us):
+    if not allow_expired and password_rules.is_expired(
+        user["options"], stored["expires_us"], now_us
+    ):
         raise unauthorized(
             f"The password is expired and needs to be changed for user: {user['id']}."
         )
@@ -63,16 +65,16 @@ async def check_password(
 
 
 async def _record_attempt(
-    service: Service, user: Row | None, address_failures: Row | None, *, fits: bool
+    service: Service, user: Row | None, address_failures: Row | None, *, password_matches: bool
 ) -> bool:
     """Update the failure counts, and return whether the login may proceed.
 
-    The result is False for a locked account, even if the password matches (`fits`). If the user
+    The result is False for a locked account, even if the password matches. If the user
     has logged in from this address before, the address's separate failure count is updated too.
     """
     settings, now_us = service.settings, service.now_us()
     if user is not None and password_rules.is_inactive(settings, user, now_us):
-        user, fits = None, False
+        user, password_matches = None, False
     if settings.lockout_failure_attempts:
         async with service.database.write() as db:
             # Read again, because concurrent attempts may have changed the count.
@@ -80,21 +82,25 @@ async def _record_attempt(
             exempt = current is not None and _is_exempt_from_lockout(
                 settings, current, address_failures, now_us
             )
-            if address_failures is not None and current is not None and not fits:
+            if address_failures is not None and current is not None and not password_matches:
                 address_state = {**current, **address_failures}
                 count = password_rules.next_failure_count(settings, address_state, now_us)
                 address_failures.update(failed_count=count, failed_us=now_us)
             if current is None or password_rules.is_locked(settings, current, now_us):
                 await _dummy_write(db)
-                return fits and exempt
-            count = 0 if fits else password_rules.next_failure_count(settings, current, now_us)
-            if count != current["failed_count"] or not fits:
+                return password_matches and exempt
+            count = (
+                0
+                if password_matches
+                else password_rules.next_failure_count(settings, current, now_us)
+            )
+            if count != current["failed_count"] or not password_matches:
                 await rows.update(
                     db, users.TABLE, current["id"], {"failed_count": count, "failed_us": now_us}
                 )
-    if fits and user and settings.disable_user_account_days_inactive:
+    if password_matches and user and settings.disable_user_account_days_inactive:
         await _record_activity(service, user, now_us)
-    return fits
+    return password_matches
 
 
 def _is_exempt_from_lockout(

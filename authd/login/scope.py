@@ -39,7 +39,7 @@ def parse_reference(reference: Any, where: str, *, with_domain: bool = True) -> 
     entity_id, name = reference.get("id"), reference.get("name")
     for value in (entity_id, name):
         if value is not None and (not isinstance(value, str) or not value):
-            raise bad_request(f"Expecting to find a string that is not empty in {where}.")
+            raise bad_request(f"Expecting to find a non-empty string in {where}.")
     if entity_id is not None:
         return EntityRef(id=entity_id)
     if name is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from authd.credential import trusts as lent
+from authd.credential import trusts as trust_store
 from authd.tables import assignment, credential, group, limit, project, role, trust, user
 from authd.token import revocations
 from core.api.fault import conflict, forbidden, not_found
@@ -50,7 +50,7 @@ async def update(db: Connection, old: Row, changes: Row, now_us: int) -> None:
         raise conflict(f"Conflict occurred attempting to store domain - Duplicate entry: {name}.")
     await rows.update(db, TABLE, old["id"], changes)
     if changes.get("enabled") is False and old["enabled"]:
-        await lent.revoke_for_domain(db, old["id"], now_us)
+        await trust_store.revoke_for_domain(db, old["id"], now_us)
         await revocations.add(db, DOMAIN, old["id"], now_us)
 
 
@@ -59,7 +59,7 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
     if row["enabled"]:
         raise forbidden("Cannot delete a domain that is enabled, please disable it first.")
     domain_id = row["id"]
-    await lent.revoke_for_domain(db, domain_id, now_us)
+    await trust_store.revoke_for_domain(db, domain_id, now_us)
     grants = assignment.assignment
     projects = sa.select(TABLE.c.id).where(
         (TABLE.c.domain_id == domain_id) | (TABLE.c.id == domain_id)

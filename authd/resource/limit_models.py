@@ -31,8 +31,8 @@ def check_project(model: str, limit: int, domain_limit: int) -> None:
     """Raise a 403 Fault if the model forbids a project limit above its domain's."""
     if model == "strict_two_level" and exceeds(limit, domain_limit):
         raise forbidden(
-            f"Invalid resource limit: {limit} of the project is more than {domain_limit} of "
-            "its domain."
+            f"Invalid resource limit: the project limit {limit} exceeds "
+            f"the domain limit {domain_limit}."
         )
 
 
@@ -41,6 +41,6 @@ def check_domain(model: str, limit: int, project_limits: Iterable[int]) -> None:
     for project_limit in project_limits:
         if model == "strict_two_level" and exceeds(project_limit, limit):
             raise forbidden(
-                f"Invalid resource limit: {limit} of the domain is less than {project_limit} "
-                "of a project in it."
+                f"Invalid resource limit: the domain limit {limit} is less than "
+                f"the limit {project_limit} of one of its projects."
             )

@@ -32,7 +32,9 @@ async def _check_registered(db: Connection, row: Row) -> None:
     key = {name: row[name] for name in ("service_id", "region_id", "resource_name")}
     for other in await rows.filter_by(db, REGISTERED, **key):
         if other["id"] != row["id"]:
-            raise conflict("Conflict occurred attempting to store registered_limit - it exists.")
+            raise conflict(
+                "Conflict occurred attempting to store registered_limit - Duplicate entry."
+            )
 
 
 async def register(db: Connection, row: Row) -> None:
@@ -135,10 +137,10 @@ async def create(db: Connection, row: Row, model: str) -> None:
     row["registered_limit_id"] = matches[0]["id"]
     owner = await rows.by_id(db, PROJECTS, row["project_id"] or row["domain_id"])
     if owner is None or owner["is_domain"] != bool(row["domain_id"]):
-        raise bad_request("Expecting to find the project or domain of a limit.")
+        raise bad_request("The limit's project or domain does not exist.")
     key = {name: row[name] for name in ("registered_limit_id", "project_id", "domain_id")}
     if await rows.filter_by(db, LIMITS, **key):
-        raise conflict("Conflict occurred attempting to store limit - it exists.")
+        raise conflict("Conflict occurred attempting to store limit - Duplicate entry.")
     await rows.insert(db, LIMITS, row)
     await check(db, row["id"], model)
 

@@ -94,7 +94,7 @@ class RevocationFeed:
         except Unavailable:
             connection.reply(frame, wire.FAILED)
         except Exception:
-            log.exception("operation %d of a follower failed", frame.operation)
+            log.exception("revocation feed operation %d failed", frame.operation)
             connection.reply(frame, wire.FAILED)
         else:
             if reply is None:

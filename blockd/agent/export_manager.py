@@ -129,11 +129,11 @@ class ExportManager:
     async def _record_and_serve(self, call: OpenCall, *, new: bool) -> Export:
         """Record the export durably, then serve it."""
         if not new:
-            return await self._serve(call, anew=True)
+            return await self._serve(call, may_reattach=True)
         await self._volumes.describe(call.volume_id)
         self._save_state(calls={**self._open_calls, call.name: call})
         try:
-            return await self._serve(call, anew=True)
+            return await self._serve(call, may_reattach=True)
         except (RingstackError, OSError):
             self._remove_record(call)
             raise
@@ -209,11 +209,13 @@ class ExportManager:
                 }
             )
 
-    async def _serve(self, call: OpenCall, *, anew: bool) -> Export:
+    async def _serve(self, call: OpenCall, *, may_reattach: bool) -> Export:
         disk_key = disk_key_of(call)
         shared = self._disks.get(disk_key)
         if shared is None:
-            shared = self._disks[disk_key] = _SharedDisk(await self._open_disk(call, anew=anew))
+            shared = self._disks[disk_key] = _SharedDisk(
+                await self._open_disk(call, may_reattach=may_reattach)
+            )
         shared.export_names.add(call.name)
         try:
             return await self._add_export(call, shared.disk)
@@ -235,14 +237,14 @@ class ExportManager:
         await self._server.add(export)
         return export
 
-    async def _open_disk(self, call: OpenCall, *, anew: bool) -> Disk:
+    async def _open_disk(self, call: OpenCall, *, may_reattach: bool) -> Disk:
         if call.snapshot_id:
             return await self._volumes.view(call.volume_id, snapshot_id=call.snapshot_id)
         if call.time_us:
             return await self._volumes.view(call.volume_id, time_us=call.time_us)
         for _ in range(ATTACH_ATTEMPTS):
             try:
-                return await self._attach(call, anew=anew)
+                return await self._attach(call, may_reattach=may_reattach)
             except Overtaken as error:
                 log.info("%s: %s", call.name, error.message)
         raise Unavailable(
@@ -251,8 +253,8 @@ class ExportManager:
             "retry later",
         )
 
-    async def _attach(self, call: OpenCall, *, anew: bool) -> SpooledDisk:
-        """Resume this node's attachment, or start a new one if it ended and `anew` is set.
+    async def _attach(self, call: OpenCall, *, may_reattach: bool) -> SpooledDisk:
+        """Resume this node's attachment, or start a new one if it ended and `may_reattach` is set.
 
         Raises:
             Conflict: The volume is attached elsewhere.
@@ -263,7 +265,7 @@ class ExportManager:
         volume_id = call.volume_id
         spool, info = self._spool(volume_id), await self._volumes.describe(volume_id)
         if info.owner != self._owners.get(volume_id):
-            if not anew:
+            if not may_reattach:
                 raise attached_elsewhere_error(info)
             if call.after and call.after != info.writer:
                 raise Unavailable("Late", f"volume {volume_id} has a newer attachment")
@@ -324,7 +326,7 @@ class ExportManager:
     async def _restore_export(self, call: OpenCall) -> None:
         """Serve an export again, or drop it if its attachment has ended."""
         try:
-            await self._serve(call, anew=False)
+            await self._serve(call, may_reattach=False)
         except (NotFound, Conflict) as error:
             log.warning("%s is no longer exported: %s", call.name, error.message)
             self._remove_record(call)
@@ -549,9 +551,9 @@ def is_view(call: OpenCall) -> bool:
 
 def attached_elsewhere_error(info: VolumeInfo) -> Conflict:
     """Return the error for a volume that has since been attached elsewhere."""
-    return Conflict(
-        "AttachedElsewhere", f"the volume has since been attached by {info.owner or 'nobody'}"
-    )
+    if not info.owner:
+        return Conflict("AttachedElsewhere", "the volume's attachment has ended")
+    return Conflict("AttachedElsewhere", f"the volume has since been attached by {info.owner}")
 
 
 def is_unwritable(shared: _SharedDisk) -> bool:

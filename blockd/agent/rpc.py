@@ -93,7 +93,7 @@ class RpcServer:
 
 def convert_os_error(error: OSError) -> RingstackError:
     """Log an OSError and convert it to an error that can be sent to the caller."""
-    log.error("a call failed: %s", error)
+    log.error("an RPC call failed: %s", error)
     if error.errno in {errno.ENOSPC, errno.EDQUOT}:
         return Full("NoRoom", "the node's local disk is full")
     return Unavailable("System", f"the operation failed on the node: {error.strerror or error}")

@@ -224,7 +224,7 @@ class Spool:
             if written == len(data):
                 written += os.pwrite(self._fd, head, self._offset)
         if written != len(head) + len(data):
-            raise OSError("there is no room for a whole record")
+            raise OSError("short write: the disk is full")
         self._offset += written
 
     def mark(self) -> Mark:

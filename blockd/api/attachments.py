@@ -166,17 +166,17 @@ class Attachments:
             )
             await attachments.schedule_expiry(db, self._service, call, row)
         if attributes.get("connector"):
-            row = await self._connect(volume, row, attributes["connector"], made=True)
+            row = await self._connect(volume, row, attributes["connector"], newly_created=True)
         return {"attachment": render(row)}
 
-    async def _connect(self, volume: Row, row: Row, connector: Row, *, made: bool) -> Row:
+    async def _connect(self, volume: Row, row: Row, connector: Row, *, newly_created: bool) -> Row:
         try:
             export = await attachments.connect(self._service, volume, row, connector)
             async with self._database.write() as db:
                 await attachments.record_connection(db, self._service, row, connector, export)
                 return await attachments.get(db, row["id"])
         except Exception:
-            if made:
+            if newly_created:
                 await attachments.abandon_attachment(self._service, row)
             raise
 
@@ -192,7 +192,9 @@ class Attachments:
             raise bad_request("The attachment is complete: it cannot be updated.")
         others = [other for other in others if other["id"] != row["id"]]
         attachments.check_host(volume, others, connector.get("host"))
-        return {"attachment": render(await self._connect(volume, row, connector, made=False))}
+        return {
+            "attachment": render(await self._connect(volume, row, connector, newly_created=False))
+        }
 
     async def complete(self, call: ApiRequest) -> None:
         """Mark an attachment as in use."""

@@ -9,7 +9,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import parse_boolean as asked
+from blockd.api.listing import parse_boolean
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import ignored_body
 from blockd.db import snapshots, volume_types, volumes
@@ -362,7 +362,7 @@ class Pools:
         name = call.query.get("name") if call.microversion >= (3, 28) else None
         if name not in {None, self._service.pool}:
             return {"pools": []}
-        detail = asked(call.query.get("detail") or "false", "detail")
+        detail = parse_boolean(call.query.get("detail") or "false", "detail")
         body: dict[str, Any] = {"name": self._service.pool}
         if detail:
             body["capabilities"] = {

@@ -6,8 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, fetch_page, list_response
-from blockd.api.listing import parse_boolean as asked
+from blockd.api.listing import Listing, fetch_page, list_response, parse_boolean
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import FULL_NAME, as_bool, flag, single_key_body, specs, stripped
 from blockd.db import groups
@@ -110,7 +109,7 @@ class GroupTypes:
             where = (
                 ()
                 if public_filter == "none"
-                else (TABLE.c.is_public.is_(asked(public_filter, "is_public")),)
+                else (TABLE.c.is_public.is_(parse_boolean(public_filter, "is_public")),)
             )
         async with self._database.read() as db:
             result_page = await fetch_page(db, call, LISTING, *where)

@@ -8,8 +8,14 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
-from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
-from blockd.api.listing import parse_boolean as asked
+from blockd.api.listing import (
+    Listing,
+    Page,
+    fetch_page,
+    list_response,
+    ownership_conditions,
+    parse_boolean,
+)
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import DESCRIPTION, NAME, as_bool, flag, single_key_body, stripped, uuid
 from blockd.db import groups, job_queue, quotas, volumes
@@ -35,7 +41,7 @@ CREATE = single_key_body(
             "name": NAME,
             "description": DESCRIPTION,
             "group_type": text(1, 255),
-            "volume_types": array(text(1, 255), least=1, most=100, unique=True),
+            "volume_types": array(text(1, 255), minimum=1, maximum=100, unique=True),
             "availability_zone": nullable(text(0, 255)),
         },
         ["group_type", "volume_types"],
@@ -184,7 +190,7 @@ class Groups:
 
     async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """List groups in detail."""
-        with_volumes = asked(call.query.get("list_volume") or "false", "list_volume")
+        with_volumes = parse_boolean(call.query.get("list_volume") or "false", "list_volume")
         async with self._database.read() as db:
             result_page = await self._page(db, call)
             bodies = [
@@ -197,7 +203,7 @@ class Groups:
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a group."""
-        with_volumes = asked(call.query.get("list_volume") or "false", "list_volume")
+        with_volumes = parse_boolean(call.query.get("list_volume") or "false", "list_volume")
         async with self._database.read() as db:
             row = await self._row(db, call)
             members = await groups.get_volumes(db, row["id"]) if with_volumes else None

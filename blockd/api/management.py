@@ -13,7 +13,7 @@ from blockd.access import caller_project_id
 from blockd.api.listing import parse_query_integer
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
-from blockd.api.snapshots import format_snapshot as snapshot_shown
+from blockd.api.snapshots import format_snapshot
 from blockd.api.volume_view import format_detail, load_context
 from blockd.operations import manage_existing
 from blockd.service import Service
@@ -112,7 +112,7 @@ class Management:
         info = await manage_existing.describe_volume(self._service, body["volume_id"])
         async with self._database.write() as db:
             row = await manage_existing.manage_snapshot(db, self._service, call, body, info)
-        return {"snapshot": snapshot_shown(call, row)}
+        return {"snapshot": format_snapshot(call, row)}
 
     def _page(self, call: ApiRequest, entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
         call.allow()

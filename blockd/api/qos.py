@@ -7,8 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, fetch_page, list_response
-from blockd.api.listing import parse_boolean as asked
+from blockd.api.listing import Listing, fetch_page, list_response, parse_boolean
 from blockd.api.paths import links, with_project_variants
 from blockd.api.schemas import FULL_NAME, single_key_body, specs
 from blockd.db import volume_types
@@ -166,7 +165,7 @@ class QosSpecs:
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Delete QoS specs. With `force`, first disassociate them from all volume types."""
-        force = asked(call.query.get("force") or "false", "force")
+        force = parse_boolean(call.query.get("force") or "false", "force")
         async with self._database.write() as db:
             row = await self._get(db, call)
             if not force and await self._types(db, row["id"]):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import target_project_id
-from blockd.api.listing import parse_boolean as asked
+from blockd.api.listing import parse_boolean
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import parse_integer, single_key_body
 from blockd.db import quotas
@@ -75,7 +75,7 @@ class QuotaSets:
     async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show the limits of a project, and its usage if `usage` is set."""
         target_id = self._target(call)
-        usage = asked(call.query.get("usage") or "false", "usage")
+        usage = parse_boolean(call.query.get("usage") or "false", "usage")
         async with self._database.read() as db:
             limits = await quotas.get_limits(db, target_id)
             used = await quotas.get_usage(db, target_id) if usage else {}

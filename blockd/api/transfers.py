@@ -83,8 +83,8 @@ def check_not_in_group_snapshot(snapshot_rows: Sequence[Row]) -> None:
     for snapshot_row in snapshot_rows:
         if snapshot_row["group_snapshot_id"] is not None:
             raise bad_request(
-                f"Snapshot {snapshot_row['id']} belongs to group snapshot {snapshot_row['group_snapshot_id']}: "
-                "delete that first."
+                f"Snapshot {snapshot_row['id']} belongs to group snapshot "
+                f"{snapshot_row['group_snapshot_id']}: delete the group snapshot first."
             )
 
 

@@ -8,8 +8,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd.api.listing import Listing, Page, fetch_page, list_response
-from blockd.api.listing import parse_boolean as asked
+from blockd.api.listing import Listing, Page, fetch_page, list_response, parse_boolean
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import FULL_NAME, LONG_TEXT, as_bool, flag, single_key_body, specs, stripped
 from blockd.db import volume_types
@@ -162,7 +161,7 @@ class VolumeTypes:
                 return [TABLE.c.is_public == sa.true()]
             if public.strip().lower() == "none":
                 return []
-            return [TABLE.c.is_public == sa.literal(asked(public, "is_public"))]
+            return [TABLE.c.is_public == sa.literal(parse_boolean(public, "is_public"))]
         granted_type_ids = sa.select(ACCESS.c.type_id).where(
             ACCESS.c.project_id == call.identity.project_id
         )
@@ -269,7 +268,7 @@ class VolumeTypes:
             if row["is_public"]:
                 raise conflict("Type access modification is not applicable to public volume type.")
             if await volume_types.has_access(db, row, project_id):
-                raise conflict("The project has access to the volume type already.")
+                raise conflict("The project already has access to the volume type.")
             await rows.insert(db, ACCESS, {"type_id": row["id"], "project_id": project_id})
 
     async def remove_project_access(self, call: ApiRequest) -> None:

@@ -15,8 +15,8 @@ from blockd.api.listing import (
     filter_conditions,
     list_response,
     ownership_conditions,
+    parse_boolean,
 )
-from blockd.api.listing import parse_boolean as asked
 from blockd.api.paths import with_project_variants
 from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
 from blockd.api.volume_view import format_detail, format_extended, format_summary, load_context
@@ -271,8 +271,10 @@ class Volumes:
 
     async def delete(self, call: ApiRequest) -> ApiResponse:
         """Start deleting a volume."""
-        cascade = asked(call.query.get("cascade") or "false", "cascade")
-        force = call.microversion >= (3, 23) and asked(call.query.get("force") or "false", "force")
+        cascade = parse_boolean(call.query.get("cascade") or "false", "cascade")
+        force = call.microversion >= (3, 23) and parse_boolean(
+            call.query.get("force") or "false", "force"
+        )
         async with self._database.write() as db:
             row = await get_authorized_row(
                 db, call, volumes.TABLE, call.variables["volume_id"], "Volume"

@@ -90,17 +90,17 @@ async def reserve(
     *,
     mode: str = "rw",
     instance_id: str | None = None,
-    unmade: bool = False,
+    allow_creating: bool = False,
 ) -> Row:
     """Create a reserved attachment for a volume that can accept one.
 
-    If `unmade` is True, the volume may still be `creating`.
+    If `allow_creating` is True, the volume may still be `creating`.
 
     Raises:
         Fault: 400 if the volume is unavailable, or is read-only and `mode` is "rw".
     """
     shared = volume["multiattach"] and volume["status"] in IDLE_STATUSES
-    allowed_statuses = ("available", "creating") if unmade else ("available",)
+    allowed_statuses = ("available", "creating") if allow_creating else ("available",)
     status_allowed = volume["status"] in allowed_statuses or service.env.mutant_enabled(
         "status-not-asked"
     )

@@ -26,7 +26,7 @@ async def ensure_default(db: Connection, service: Service) -> None:
         row = {
             "id": service.new_id(),
             "name": DEFAULT_TYPE,
-            "description": "Groups whose snapshots are one cut",
+            "description": "Groups with crash-consistent group snapshots",
             "is_public": True,
             "group_specs": {"consistent_group_snapshot_enabled": "<is> True"},
             "created_us": service.now_us(),

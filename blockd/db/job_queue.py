@@ -124,7 +124,7 @@ async def cancel_for_delete(
         for row in await rows.fetch_all(db, sa.select(TABLE).where(*queued)):
             on_failure = kinds[row["kind"]]
             if on_failure is not None:
-                await on_failure(service, db, row, "it was removed")
+                await on_failure(service, db, row, "the resource was deleted")
         await rows.delete(db, TABLE, *queued)
         if await rows.count(db, TABLE, *conditions):
             raise Unavailable("Busy", "the resource is still being created")

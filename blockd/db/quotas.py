@@ -120,11 +120,11 @@ async def check(
         for name in (resource, f"{resource}_{type_name}" if type_name else ""):
             limit = limits.get(name, -1)
             if delta > 0 and limit >= 0 and used.get(name, 0) + delta > limit:
-                raise over_quota(name, wanted=delta, used=used.get(name, 0), limit=limit)
+                raise over_quota(name, requested=delta, used=used.get(name, 0), limit=limit)
 
 
 async def check_size(db: Connection, project_id: str, size: int) -> None:
     """Raise a 413 Fault if `size` exceeds the project's per-volume limit."""
     limit = (await get_limits(db, project_id))["per_volume_gigabytes"]
     if 0 <= limit < size:
-        raise over_quota("per_volume_gigabytes", wanted=size, used=0, limit=limit)
+        raise over_quota("per_volume_gigabytes", requested=size, used=0, limit=limit)

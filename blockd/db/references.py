@@ -50,13 +50,15 @@ async def get_referenced_pins(db: Connection, engine_id: str, exclude: str = "")
     return frozenset(str(name) for (name,) in (await db.execute(statement)).all()) - {exclude}
 
 
-async def is_referenced_by_volume(db: Connection, engine_id: str, but: str = "") -> bool:
+async def is_referenced_by_volume(db: Connection, engine_id: str, exclude_id: str = "") -> bool:
     """Return True if a managed or unmanaged volume references a library volume.
 
-    The volume `but`, which is being deleted, is ignored.
+    The volume `exclude_id`, which is being deleted, is ignored.
     """
     columns = volumes.TABLE.c
-    if await rows.count(db, volumes.TABLE, columns.engine_id == engine_id, columns.id != but):
+    if await rows.count(
+        db, volumes.TABLE, columns.engine_id == engine_id, columns.id != exclude_id
+    ):
         return True
     unmanaged_table = unmanaged.unmanaged
     return await rows.count(db, unmanaged_table, unmanaged_table.c.engine_id == engine_id) > 0
@@ -142,7 +144,7 @@ async def delete_unreferenced(service: Service, engine_id: str, *, of: str = "")
     """
     await check_no_readers(service, engine_id)
     async with service.database.read() as db:
-        if await is_referenced_by_volume(db, engine_id, but=of):
+        if await is_referenced_by_volume(db, engine_id, exclude_id=of):
             return
         table = snapshots.TABLE
         own_pins = sa.select(table.c.engine_snapshot_id).where(table.c.volume_id == of)

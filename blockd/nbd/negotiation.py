@@ -227,9 +227,13 @@ class Negotiation:
     def _starttls(self, data: bytes) -> bytes:
         OptionReader(data).end()
         if not self._tls:
-            return wire.option_reply(Option.STARTTLS, Reply.ERR_POLICY, b"there is no TLS here")
+            return wire.option_reply(
+                Option.STARTTLS, Reply.ERR_POLICY, b"TLS is not supported on this socket"
+            )
         if self._tls_satisfied:
-            return wire.option_reply(Option.STARTTLS, Reply.ERR_INVALID, b"TLS is there already")
+            return wire.option_reply(
+                Option.STARTTLS, Reply.ERR_INVALID, b"TLS is already established"
+            )
         if self._buffer:
             raise ProtocolViolation("the client sent data before TLS was set up")
         self.start_tls = True
@@ -265,7 +269,9 @@ class Negotiation:
             self._contexts = ("", {})
             if not self._structured:
                 return wire.option_reply(
-                    option, Reply.ERR_INVALID, b"structured replies come before contexts"
+                    option,
+                    Reply.ERR_INVALID,
+                    b"structured replies must be negotiated before metadata contexts",
                 )
         offer = self._find(name)
         if offer is None:

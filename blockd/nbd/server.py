@@ -62,7 +62,7 @@ def tls_settings(trust: Trust | None) -> Tls:
     """
     if trust is None:
         return Tls(psk_context)
-    return Tls(lambda psk: psk_context(psk, trust.server_context(guests=True)), trust.admits)
+    return Tls(lambda psk: psk_context(psk, trust.server_context(allow_joining=True)), trust.admits)
 
 
 def offer_of(export: Export, name: str | None = None) -> ExportOffer:
@@ -172,7 +172,7 @@ class NbdServer:
             export,
             negotiated,
             lambda: self._on_session_closed(negotiated.name, session),
-            outlives=not handshake.local,
+            force_fua=not handshake.local,
         )
         sessions.add(session)
         return session

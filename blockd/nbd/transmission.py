@@ -59,7 +59,7 @@ class Transmission(asyncio.BufferedProtocol):
 
     The callback runs once the connection is closed and no requests are in flight.
 
-    `outlives` is True if the client runs on another machine and so survives a crash of this one.
+    `force_fua` is True if the client runs on another machine and so survives a crash of this one.
     Its next flush would then vouch for all acknowledged writes, so every write is treated as FUA.
     """
 
@@ -69,10 +69,10 @@ class Transmission(asyncio.BufferedProtocol):
         negotiated: NegotiatedOptions,
         on_closed: Callable[[], None],
         *,
-        outlives: bool = False,
+        force_fua: bool = False,
     ) -> None:
         self._export = export
-        self._force_fua = outlives
+        self._force_fua = force_fua
         self._extended = negotiated.extended
         self._contexts = negotiated.contexts
         self._replies = ReplyEncoder(structured=negotiated.structured, extended=negotiated.extended)
@@ -355,7 +355,7 @@ class Transmission(asyncio.BufferedProtocol):
         """Return the error and message for an invalid request, or None if it is valid."""
         command = request.command
         if command not in ALLOWED_FLAGS:
-            return Error.EINVAL, "the command is not known"
+            return Error.EINVAL, "unknown command"
         allowed = ALLOWED_FLAGS[command] | FUA
         if command == Command.WRITE and self._extended:
             allowed |= PAYLOAD_LEN
@@ -398,7 +398,11 @@ class Transmission(asyncio.BufferedProtocol):
             case Command.WRITE_ZEROES:
                 allocate = bool(request.flags & Flag.NO_HOLE)
                 if allocate and request.flags & Flag.FAST_ZERO:
-                    return [replies.error(request, Error.ENOTSUP, "not faster than writing")]
+                    return [
+                        replies.error(
+                            request, Error.ENOTSUP, "fast zero is not supported with NO_HOLE"
+                        )
+                    ]
                 await disk.zero(request.offset, request.length, durable=durable, allocate=allocate)
             case Command.CACHE:
                 await self._cache(request)

@@ -91,7 +91,7 @@ async def delete_if_unreferenced(
                 db, service, delete_context, job_queue.DEFERRED_DELETE, volume_id, delay_s=RETRY_S
             )
         else:
-            log.info("volume %s stays: %s", volume_id, error.message)
+            log.info("volume %s was not deleted: %s", volume_id, error.message)
 
 
 async def _is_only_busy(db: Connection, row: Row) -> bool:
@@ -133,7 +133,7 @@ async def check_deletable(
     if snapshot_rows and not cascade and not service.env.mutant_enabled("snapshots-not-asked"):
         raise bad_request(
             f"Volume {row['id']} still has {len(snapshot_rows)} dependent snapshots: delete "
-            "these first."
+            "the snapshots first."
         )
     for snapshot_row in snapshot_rows:
         foreign = snapshot_row["project_id"] != row["project_id"]

@@ -105,7 +105,7 @@ async def check_twice(
         repair_result = RepairResult((), ())
         if differences and (mend or remove):
             to_repair = [difference for difference in differences if difference.asked or mend]
-            with _status("mending", quiet=quiet):
+            with _status("repairing", quiet=quiet):
                 repair_result = await call_check_api(
                     RepairResult, RepairRequest(tuple(to_repair), remove)
                 )
@@ -126,7 +126,7 @@ def show(result: CheckResult, differences: Sequence[Difference], done: RepairRes
     for difference in differences:
         click.echo(f"{difference.code}: {difference.text}")
         if difference.text in repaired:
-            click.echo("  mended")
+            click.echo("  repaired")
         elif difference.mend:
             option = f"--remove {difference.about['id']}" if difference.asked else "--repair"
             click.echo(f"  with {option}, {difference.mend}")

@@ -21,7 +21,7 @@ from apid.operate.processes import processes
 from cli.api_client import Body, OpenStack, poll_until
 from cli.cloud.compute_prerequisites import COMPUTE
 from cli.guest import image as guest_image
-from cli.services.image import ImageClient as Images
+from cli.services.image import ImageClient
 from core.errors import RingstackError, Unavailable
 from core.installation import Installation
 
@@ -175,7 +175,9 @@ async def ensure_image(installation: Installation, cloud: OpenStack) -> list[str
         "container_format": "bare",
         "visibility": "public",
     }
-    await Images(installation).create_image(attributes, Path(path), Console(file=io.StringIO()))
+    await ImageClient(installation).create_image(
+        attributes, Path(path), Console(file=io.StringIO())
+    )
     return [f"image {IMAGE}"]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import os
 import select
 import shlex
@@ -23,6 +22,7 @@ from apid.operate.processes import processes
 from apid.operate.shared_disks import shared_disk_warning
 from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import REGION, default_proxy_count, device_paths, install
+from cli.cloud.ports import check_ports_free, free_port
 from cli.cloud.public_address import public_options, refresh_self_signed_certificate
 from cli.cluster.readdress import (
     apply_new_address,
@@ -30,7 +30,6 @@ from cli.cluster.readdress import (
     check_cluster_listen,
     set_cluster_address,
 )
-from cli.listener import listener_at
 from cli.locate_data_dir import default_data
 from cli.options import data_option, without_option
 from core.auth import keyring
@@ -388,36 +387,6 @@ def split_devices(devices: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(part for value in devices for part in value.split(",") if part)
 
 
-EPHEMERAL_PORT_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
-PORTS_MIN, PORTS_MAX = 10_000, 32_768
-_allocated_ports: set[int] = set()
-
-
-def free_port(listen: str) -> int:
-    """Return an unused port that no earlier call has returned.
-
-    The port is below the kernel's ephemeral range, so that no outgoing connection takes it while
-    the cloud is down.
-    """
-    end = (
-        int(EPHEMERAL_PORT_RANGE.read_text().split()[0])
-        if EPHEMERAL_PORT_RANGE.exists()
-        else PORTS_MAX
-    )
-    count = (end if end > 2 * PORTS_MIN else PORTS_MAX) - PORTS_MIN
-    while True:
-        port = PORTS_MIN + int.from_bytes(RealEnv().random_bytes(4), "big") % count
-        try:
-            listener_at(listen, port).close()
-        except OSError as error:
-            if error.errno != errno.EADDRINUSE:
-                raise
-            continue
-        if port not in _allocated_ports:
-            _allocated_ports.add(port)
-            return port
-
-
 def check_same_devices(installation: Installation, devices: tuple[str, ...]) -> None:
     """Raise Conflict if `--devices` differs from the cloud's current devices."""
     current_paths = {
@@ -466,27 +435,6 @@ def check_same_settings(config: Config, cli_options: Mapping[str, object]) -> No
                 "--data"
             ),
         )
-
-
-def check_ports_free(listen: str, object_port: int, api_port: int) -> None:
-    """Raise Conflict if another program uses a port.
-
-    Call this before anything is changed or started.
-    """
-    if object_port == api_port != 0:
-        raise Conflict("PortTaken", f"--object-port and --api-port are both {api_port}")
-    for option, port in (("--object-port", object_port), ("--api-port", api_port)):
-        try:
-            listener_at(listen, port).close()
-        except OSError as error:
-            reason = os.strerror(error.errno) if error.errno else str(error)
-            raise Conflict(
-                "PortTaken",
-                (
-                    f"cannot listen on {listen}:{port} ({reason}): free the port, or choose "
-                    f"another with {option}"
-                ),
-            ) from None
 
 
 def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes]:
@@ -610,8 +558,8 @@ def command_line_for(installation: Installation) -> Callable[[str], str]:
     )
     sudo_prefix = "sudo " if "SUDO_USER" in os.environ and not os.geteuid() else ""
 
-    def called(subcommand: str) -> str:
+    def format_command(subcommand: str) -> str:
         is_user_owned = subcommand == "env" and installation.data.stat().st_uid
         return f"{'' if is_user_owned else sudo_prefix}{shlex.quote(name)} {subcommand}{data}"
 
-    return called
+    return format_command

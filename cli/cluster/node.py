@@ -29,7 +29,8 @@ from cli.cloud.init_data_dir import (
     device_paths,
     node_name,
 )
-from cli.cloud.up import check_ports_free, free_port, print_ready, split_devices, start
+from cli.cloud.ports import check_ports_free, free_port
+from cli.cloud.up import print_ready, split_devices, start
 from cli.cluster.readdress import check_cluster_listen
 from cli.options import data_option, json_option, without_option
 from core.data_format import DATA_FORMAT, describe_mismatch
@@ -243,11 +244,11 @@ def become_member(
         DATA_FORMAT,
     )
 
-    async def ask_to_join() -> tuple[bytes, wire.JoinResponse]:
+    async def request_join() -> tuple[bytes, wire.JoinResponse]:
         pem = await join_client.fetch_authority(address, fingerprint, wait_s=NODE_STARTUP_S)
         return pem, await join_client.join(address, pem, request)
 
-    pem, response = asyncio.run(ask_to_join())
+    pem, response = asyncio.run(request_join())
     store_join_response(installation, config, pem, response)
 
 
@@ -427,7 +428,7 @@ def check_servers(installation: Installation, name: str, *, lost: bool) -> str:
 def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: bool) -> None:
     """Remove node NAME from the cluster permanently."""
     from cli.cluster import rebalance
-    from noded import primary as keeper
+    from noded import primary
 
     installation = Installation(data)
     if not installation.exists:
@@ -438,16 +439,16 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
         )
     if accept_loss and not lost:
         raise click.UsageError("--accept-loss requires --lost.")
-    keeper.require_primary(installation)
+    primary.require_primary(installation)
     # Raises for an unknown node and for the primary node.
-    keeper.membership_of(installation).without(name)
+    primary.membership_of(installation).without(name)
     was_lost = any(device.node == name for device in RingStore(installation.ring).draft().lost)
     server_notice = check_servers(installation, name, lost=lost or was_lost)
     doubtful = rebalance.query_quorum(installation).resyncing if lost else set()
-    staged = keeper.remove(
+    staged = primary.remove(
         installation, name, lost=lost, accept_loss=accept_loss, doubtful=doubtful
     )
-    removed = keeper.membership_of(installation).member(name) is None
+    removed = primary.membership_of(installation).member(name) is None
     if server_notice:
         click.echo(f"Note: {server_notice}.", err=True)
     if as_json:

@@ -149,7 +149,7 @@ def add(
     new_device = NewDevice(
         node or local_node, path, name=name or "", address=address or "", **fields
     )
-    device = ring_change.add_device(installation, new_device, made=True)
+    device = ring_change.add_device(installation, new_device, create=True)
     click.echo(f"Staged device {device.id} ({device.name}); see ringstack ring plan.")
 
 
@@ -270,7 +270,10 @@ def resume(data: Path) -> None:
 def throttle(data: Path, *, rate_mib_s: int) -> None:
     """Limit rebalance traffic to RATE_MIB_S MiB/s per node (0 = automatic)."""
     ring_change.set_throttle(Installation(data), rate_bytes_s=rate_mib_s * 1024 * 1024)
-    click.echo("Set." if rate_mib_s else "The rebalance rate is automatic.")
+    if rate_mib_s:
+        click.echo(f"Rebalance traffic is limited to {rate_mib_s} MiB/s per node.")
+    else:
+        click.echo("The rebalance rate is automatic.")
 
 
 @ring.command()

@@ -30,9 +30,9 @@ from cli.cloud import compute_prerequisites
 from cli.cloud.console import link_to_console
 from cli.cloud.env import local_variables
 from cli.cloud.init_data_dir import default_proxy_count, install
+from cli.cloud.ports import check_ports_free
 from cli.cloud.up import (
     ADDRESS_SETTINGS,
-    check_ports_free,
     check_unchanged,
     command_line_for,
     explicit_options,

@@ -182,17 +182,17 @@ class ServerDemo:
         volume_id = str(response["volume"]["id"])
         self._created.append(f"{path}/{volume_id}")
 
-        async def is_(status: str) -> bool | None:
+        async def has_status(status: str) -> bool | None:
             current_status = (await self._cloud.call("GET", f"{path}/{volume_id}"))["volume"][
                 "status"
             ]
             return True if current_status == status else None
 
-        await poll_until(lambda: is_("available"), "volume creation", STEP_TIMEOUT_S)
+        await poll_until(lambda: has_status("available"), "volume creation", STEP_TIMEOUT_S)
         attachments = f"{COMPUTE}/servers/{server_id}/os-volume_attachments"
         body = {"volumeAttachment": {"volumeId": volume_id}}
         await self._cloud.call("POST", attachments, body)
-        await poll_until(lambda: is_("in-use"), "attaching", STEP_TIMEOUT_S)
+        await poll_until(lambda: has_status("in-use"), "volume attachment", STEP_TIMEOUT_S)
         self._created.append(f"{attachments}/{volume_id}")
         return volume_id
 

@@ -36,7 +36,7 @@ def template() -> dict[str, Any]:
         "network": {"type": "OS::Neutron::Net"},
         "subnet": _resource("OS::Neutron::Subnet", network=_ref("network"), cidr="10.21.0.0/24"),
         "router": _resource("OS::Neutron::Router", external_gateway_info={"network": PUBLIC}),
-        "leg": _resource(
+        "router_interface": _resource(
             "OS::Neutron::RouterInterface", router=_ref("router"), subnet=_ref("subnet")
         ),
         "web": _resource(
@@ -82,11 +82,12 @@ def _server_resources(number: int) -> dict[str, Any]:
             user_data_format="RAW",
             user_data={"str_replace": {"template": USER_DATA, "params": params}},
         ),
-        f"plug{number}": _resource(
+        f"attachment{number}": _resource(
             "OS::Cinder::VolumeAttachment", instance_uuid=_ref(server), volume_id=_ref(disk)
         ),
     }
-    resources[port]["depends_on"], resources[address]["depends_on"] = "subnet", "leg"
+    resources[port]["depends_on"] = "subnet"
+    resources[address]["depends_on"] = "router_interface"
     return resources
 
 
@@ -147,7 +148,8 @@ class StackDemo:
             StackDefinition(stack_template), PSEUDO_PARAMETERS
         ).dependencies
         click.echo(
-            f"\nTwo web servers from one template: {len(dependencies)} resources and their dependencies"
+            f"\nTwo web servers from one template: {len(dependencies)} resources and their "
+            "dependencies"
         )
         for line in format_graph(dependencies):
             click.echo(f"  {line}")
@@ -159,7 +161,7 @@ class StackDemo:
                 lambda: self._stack_if_complete("CREATE"), "stack creation", 2 * BOOT_TIMEOUT_S
             )
         for output in stack["outputs"]:
-            with step(f"http://{output['output_value']}/ answers"):
+            with step(f"http://{output['output_value']}/ responds"):
                 await self._wait_for_page(output["output_value"])
         change = {"template": stack_template, "parameters": {"disk_gb": 2}}
         preview = await self._cloud.call("PUT", f"{self._path}/preview", change)
@@ -186,14 +188,14 @@ class StackDemo:
         return stack if stack["stack_status"] == f"{action}_COMPLETE" else None
 
     async def _wait_for_page(self, address: str) -> None:
-        async def answers() -> bool | None:
+        async def page_is_served() -> bool | None:
             try:
                 reply = await Client(f"http://{address}").call("GET", "/")
             except (OSError, RingstackError):
                 return None
             return True if reply.status == 200 and b"hello from server" in reply.body else None
 
-        await poll_until(answers, f"the page at {address}", STEP_TIMEOUT_S)
+        await poll_until(page_is_served, f"waiting for the page at {address}", STEP_TIMEOUT_S)
 
     async def remove(self) -> None:
         """Delete the stack and wait until it is gone."""

@@ -20,7 +20,7 @@ from rich.table import Table
 
 from cli.fsck import offline
 from cli.fsck.checker import Checker
-from cli.fsck.checker import Progress as Tell
+from cli.fsck.checker import Progress as ProgressCallback
 from cli.fsck.findings import KINDS, Report
 from cli.options import data_option, json_option
 from core.errors import Unavailable
@@ -67,7 +67,9 @@ def fsck(data: Path, rebuild: str | None, *, deep: bool, as_json: bool) -> None:
     sys.exit(not report.clean)
 
 
-async def _check_online(installation: Installation, report_progress: Tell, *, deep: bool) -> Report:
+async def _check_online(
+    installation: Installation, report_progress: ProgressCallback, *, deep: bool
+) -> Report:
     cluster = connect(installation, RealEnv(), background=True)
     try:
         await cluster.wait_up(RESPONSE_TIMEOUT_S)
@@ -79,7 +81,7 @@ async def _check_online(installation: Installation, report_progress: Tell, *, de
 
 
 async def _check_offline(
-    installation: Installation, report: Report, report_progress: Tell, *, deep: bool
+    installation: Installation, report: Report, report_progress: ProgressCallback, *, deep: bool
 ) -> None:
     """Verify each local device, then cross-check them if all devices are local."""
     epoch = offline.ring_of(installation)
@@ -110,7 +112,7 @@ async def _check_offline(
 
 
 @contextmanager
-def _progress(*, quiet: bool) -> Iterator[Tell]:
+def _progress(*, quiet: bool) -> Iterator[ProgressCallback]:
     """Yield a progress callback that draws a bar on a terminal and is silent otherwise."""
     console = Console(stderr=True)
     if quiet or not console.is_terminal:

@@ -96,7 +96,7 @@ async def _verify_batches(
 
 def _print_host_result(host: str, chain: Chain, findings: list[Finding]) -> None:
     until = "" if chain.last is None else f" until {format_timestamp(chain.last.taken_us)}"
-    state = f"{len(findings)} problems" if findings else "whole"
+    state = f"{len(findings)} problems" if findings else "complete"
     click.echo(f"{host}: {chain.count} batches{until}, {state}; key {chain.key.hex() or 'unknown'}")
     for finding in findings[:SHOWN_MAX]:
         click.echo(f"  {finding}")

@@ -178,7 +178,8 @@ def client_of(device: str, blocks: Path = SYS_BLOCK) -> str:
     Device numbers and PIDs are reused, so after a reboot /dev/nbd0 may belong to another volume.
     """
     try:
-        return f"{BOOT_ID_FILE.read_text().strip()} {(blocks / Path(device).name / 'pid').read_text().strip()}"
+        pid_file = blocks / Path(device).name / "pid"
+        return f"{BOOT_ID_FILE.read_text().strip()} {pid_file.read_text().strip()}"
     except OSError:
         return ""
 

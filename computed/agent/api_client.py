@@ -65,7 +65,7 @@ class ComputeApiClient:
         try:
             desired = msgspec.json.decode(reply.body, type=DesiredHostState)
         except msgspec.MsgspecError as error:
-            raise Unavailable("Compute", f"what is wanted cannot be read: {error}") from None
+            raise Unavailable("Compute", f"the desired state cannot be decoded: {error}") from None
         return (
             desired
             if self._installation is None

@@ -46,7 +46,7 @@ async def stop_all(hypervisor: Hypervisor) -> None:
                 log.warning("%d guests did not shut down in time", len(power_states))
             timed_out = now_s >= deadline_s
             requests = (
-                _stop_guest(hypervisor, guest, patient=not timed_out)
+                _stop_guest(hypervisor, guest, graceful=not timed_out)
                 for guest in power_states.items()
             )
             await asyncio.gather(*requests)
@@ -54,14 +54,14 @@ async def stop_all(hypervisor: Hypervisor) -> None:
         await asyncio.sleep(POLL_S)
 
 
-async def _stop_guest(hypervisor: Hypervisor, guest: tuple[str, str], *, patient: bool) -> None:
-    """Shut a guest down gracefully if `patient`, or else power it off.
+async def _stop_guest(hypervisor: Hypervisor, guest: tuple[str, str], *, graceful: bool) -> None:
+    """Shut a guest down gracefully if `graceful`, or else power it off.
 
     Errors are only logged, because the guest may be exiting and is polled again.
     """
     server_id, power = guest
     try:
-        if patient and power == RUNNING:
+        if graceful and power == RUNNING:
             await hypervisor.shutdown(server_id)
         else:  # A paused guest cannot react to a shutdown request.
             await hypervisor.stop(server_id)

@@ -35,7 +35,7 @@ def notify_guest(monitor: Monitor, disk: Disk) -> None:
             raise Unavailable("Monitor", f"{command}: {response['error'].get('desc')}")
         return response["return"]
 
-    def is_used(node: str) -> bool:
+    def delete_unless_in_use(node: str) -> bool:
         """Delete a connection node unless the disk uses it. Return True if it is in use."""
         if all(
             block_node["node-name"] != node for block_node in execute("query-named-block-nodes")
@@ -54,9 +54,9 @@ def notify_guest(monitor: Monitor, disk: Disk) -> None:
 
     format_node, storage_node = find_disk_nodes(execute("query-block"), disk.attachment_id)
     temporary_node = storage_node + TEMPORARY_NODE_SUFFIX
-    if not is_used(temporary_node):
+    if not delete_unless_in_use(temporary_node):
         move(storage_node, temporary_node)
-    if is_used(storage_node):
+    if delete_unless_in_use(storage_node):
         raise Unavailable("Monitor", f"{storage_node} is still in use")
     move(temporary_node, storage_node)
     execute("block_resize", **{"node-name": format_node, "size": disk.size_bytes})

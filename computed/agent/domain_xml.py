@@ -251,7 +251,7 @@ def _parse_xml(xml: str) -> etree._Element:
     try:
         return etree.fromstring(xml, parser)
     except etree.XMLSyntaxError as error:
-        raise Corrupt("BadXml", f"the hypervisor's description cannot be read: {error}") from None
+        raise Corrupt("BadXml", f"the domain XML is invalid: {error}") from None
 
 
 def devices_of(xml: str) -> Devices:
@@ -289,7 +289,7 @@ def with_disk(xml: str, disk: Disk) -> str:
         element.getparent().remove(element)
     devices = root.find("devices")
     if devices is None:
-        raise Corrupt("BadXml", "the hypervisor's description has no devices")
+        raise Corrupt("BadXml", "the domain XML has no devices element")
     # A disk may need the config drive's slot. The next start defines the drive in another one.
     for target in devices.findall("disk[@type='file']/target"):
         if target.get("dev") == disk.device:

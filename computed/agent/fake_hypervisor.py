@@ -219,7 +219,7 @@ class FakeHypervisor:
         if disk.attachment_id in guest.disks:
             return
         if guest.power not in OFF_STATES and (disk.bus not in HOTPLUG_BUSES or disk.kind != "disk"):
-            self.refused.append(f"{guest.domain.name}: a {disk.bus} {disk.kind} while it runs")
+            self.refused.append(f"{guest.domain.name}: cannot hotplug a {disk.bus} {disk.kind}")
             raise Refused("BadMachine", f"disk bus '{disk.bus}' cannot be hotplugged.")
         if all(other.attachment_id != disk.attachment_id for other in guest.domain.disks):
             disks = with_disk(guest.domain.disks, disk)

@@ -84,9 +84,9 @@ class LibvirtHypervisor:
         self._host_settings = host_settings
         self._capacity = capacity
         self._default_pool = ThreadPoolExecutor(THREADS, "libvirt")
-        self._slow_call_pool = ThreadPoolExecutor(SLOW_CALL_THREADS, "lasting")
-        self._observe_pool = ThreadPoolExecutor(1, "look")
-        self._statistics_pool = ThreadPoolExecutor(1, "measure")
+        self._slow_call_pool = ThreadPoolExecutor(SLOW_CALL_THREADS, "libvirt-slow")
+        self._observe_pool = ThreadPoolExecutor(1, "libvirt-observe")
+        self._statistics_pool = ThreadPoolExecutor(1, "libvirt-stats")
         self._libvirt: ModuleType = libvirt_loader.load()
         self._libvirt.registerErrorHandler(
             lambda _context, _error: None, None
@@ -235,7 +235,7 @@ class LibvirtHypervisor:
             await self._run(lambda: write_config_drive(Path(path), files))
         xml = domain_xml(domain, self._host_settings)
 
-        def work() -> None:
+        def call() -> None:
             if domain.firmware == UEFI and not Path(self._host_settings.uefi.code).exists():
                 text = (
                     "this host has no UEFI firmware for guests: run `make setup` to install "
@@ -244,40 +244,40 @@ class LibvirtHypervisor:
                 raise Refused("NoFirmware", text)
             self._connect().defineXML(xml)
 
-        await self._run(work)
+        await self._run(call)
 
     async def start(self, server_id: str) -> None:
         """Power the guest on if it is off."""
 
-        def work() -> None:
+        def call() -> None:
             domain = self._domain(server_id)
             if not domain.isActive():
                 domain.create()
                 self._started_us[server_id] = self._env.wall_us()
 
-        await self._run(work)
+        await self._run(call)
 
     async def shutdown(self, server_id: str) -> None:
         """Request a graceful shutdown of the guest."""
 
-        def work() -> None:
+        def call() -> None:
             domain = self._domain(server_id)
             if self._power_state(domain) == RUNNING:
                 domain.shutdown()
 
-        await self._run(work, self._slow_call_pool)
+        await self._run(call, self._slow_call_pool)
 
     async def stop(self, server_id: str) -> None:
         """Power the guest off and discard any saved memory."""
 
-        def work() -> None:
+        def call() -> None:
             domain = self._domain(server_id)
             if domain.isActive():
                 domain.destroy()
             elif domain.hasManagedSaveImage():
                 domain.managedSaveRemove()
 
-        await self._run(work)
+        await self._run(call)
 
     async def reset(self, server_id: str) -> None:
         """Reset the guest."""
@@ -286,12 +286,12 @@ class LibvirtHypervisor:
     async def pause(self, server_id: str) -> None:
         """Pause the guest's CPUs."""
 
-        def work() -> None:
+        def call() -> None:
             domain = self._domain(server_id)
             if self._power_state(domain) == RUNNING:
                 domain.suspend()
 
-        await self._run(work)
+        await self._run(call)
 
     async def resume(self, server_id: str, disks: Sequence[Disk] = ()) -> None:
         """Resume a paused or suspended guest.
@@ -299,7 +299,7 @@ class LibvirtHypervisor:
         The domain XML stored with saved memory may have stale paths, so it is updated first.
         """
 
-        def work() -> None:
+        def call() -> None:
             domain = self._domain(server_id)
             power = self._power_state(domain)
             if power == PAUSED:
@@ -315,17 +315,17 @@ class LibvirtHypervisor:
                     domain.managedSaveDefineXML(updated_xml)
                 domain.create()
 
-        await self._run(work)
+        await self._run(call)
 
     async def suspend(self, server_id: str) -> None:
         """Save the guest's memory and power it off."""
 
-        def work() -> None:
+        def call() -> None:
             domain = self._domain(server_id)
             if domain.isActive():
                 domain.managedSave()
 
-        await self._run(work, self._slow_call_pool)
+        await self._run(call, self._slow_call_pool)
 
     async def destroy(self, server_id: str) -> None:
         """Power the guest off, undefine it and delete its files."""
@@ -357,12 +357,12 @@ class LibvirtHypervisor:
         return int(libvirt.VIR_DOMAIN_AFFECT_CONFIG | live)
 
     async def _attach(self, server_id: str, kind: str, alias: str, xml: str) -> None:
-        def work() -> None:
+        def call() -> None:
             domain = self._domain(server_id)
             if device_xml(domain.XMLDesc(), kind, alias) is None:
                 domain.attachDeviceFlags(xml, self._affect_flags(domain))
 
-        await self._run(work)
+        await self._run(call)
 
     async def _detach(self, server_id: str, kind: str, alias: str) -> None:
         """Request a device unplug and wait up to `UNPLUG_TIMEOUT_S` seconds for it.
@@ -377,16 +377,16 @@ class LibvirtHypervisor:
                 element = device_xml(domain.XMLDesc(flags), kind, alias)
                 if element is not None:
                     domain.detachDeviceFlags(element, scope)
-            return gone()
+            return is_detached()
 
-        def gone() -> bool:
+        def is_detached() -> bool:
             return device_xml(self._domain(server_id).XMLDesc(), kind, alias) is None
 
         if await self._run(request_detach):
             return
         for _ in range(int(UNPLUG_TIMEOUT_S / UNPLUG_POLL_S)):
             await asyncio.sleep(UNPLUG_POLL_S)
-            if await self._run(gone):
+            if await self._run(is_detached):
                 return
         raise Unavailable("StillPlugged", "the guest has not released the device yet")
 
@@ -405,7 +405,7 @@ class LibvirtHypervisor:
         hotplug_xml = serialize_xml(disk_element(msgspec.structs.replace(disk, boot_index=-1)))
         libvirt = self._libvirt
 
-        def work() -> None:
+        def call() -> None:
             domain = self._domain(server_id)
             inactive_xml = domain.XMLDesc(libvirt.VIR_DOMAIN_XML_INACTIVE)
             if device_xml(inactive_xml, "disk", disk.attachment_id) is None:
@@ -416,7 +416,7 @@ class LibvirtHypervisor:
             ):
                 domain.attachDeviceFlags(hotplug_xml, libvirt.VIR_DOMAIN_AFFECT_LIVE)
 
-        await self._run(work)
+        await self._run(call)
 
     async def detach_disk(self, server_id: str, attachment_id: str) -> None:
         await self._detach(server_id, "disk", attachment_id)
@@ -427,14 +427,14 @@ class LibvirtHypervisor:
         A stopped guest sees the new size at its next start.
         """
 
-        def work() -> None:
+        def call() -> None:
             domain = self._domain(server_id)
             if domain.isActive():
                 disk_resize.notify_guest(
                     lambda command: libvirt_loader.monitor_command(domain, command), disk
                 )
 
-        await self._run(work)
+        await self._run(call)
 
     async def attach_interface(self, server_id: str, interface: Interface) -> None:
         xml = serialize_xml(interface_element(interface))
@@ -461,16 +461,16 @@ class LibvirtHypervisor:
             self._host_settings.directory, server_id
         )
 
-        def work() -> socket.socket:
+        def call() -> socket.socket:
             self._domain(server_id)
             return connect_console(path)
 
-        return await self._run(work)
+        return await self._run(call)
 
     async def screenshot(self, server_id: str) -> bytes:
         """Return a screenshot in PPM format."""
 
-        def work() -> bytes:
+        def call() -> bytes:
             stream = self._connect().newStream()
             self._domain(server_id).screenshot(stream, 0)
             chunks: list[bytes] = []
@@ -478,44 +478,44 @@ class LibvirtHypervisor:
             stream.finish()
             return b"".join(chunks)
 
-        return await self._run(work)
+        return await self._run(call)
 
     async def set_password(self, server_id: str, user: str, password: str) -> None:
         """Set a user's password through the guest agent."""
 
-        def work() -> None:
+        def call() -> None:
             domain = self._domain(server_id)
             domain.agentSetResponseTimeout(GUEST_AGENT_TIMEOUT_S)
             domain.setUserPassword(user, password, 0)
 
-        await self._run(work, self._slow_call_pool)
+        await self._run(call, self._slow_call_pool)
 
     async def freeze(self, server_id: str) -> int:
         """Freeze the guest's file systems and return their number."""
 
-        def work() -> int:
+        def call() -> int:
             domain = self._domain(server_id)
             domain.agentSetResponseTimeout(FREEZE_TIMEOUT_S)
             return int(domain.fsFreeze())
 
-        return await self._run(work, self._slow_call_pool)
+        return await self._run(call, self._slow_call_pool)
 
     async def thaw(self, server_id: str) -> int:
         """Thaw the guest's file systems and return how many were frozen."""
 
-        def work() -> int:
+        def call() -> int:
             domain = self._domain(server_id)
             if self._power_state(domain) in {STOPPED, CRASHED}:
                 return 0
             domain.agentSetResponseTimeout(THAW_TIMEOUT_S)
             return int(domain.fsThaw())
 
-        return await self._run(work, self._slow_call_pool)
+        return await self._run(call, self._slow_call_pool)
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
         """Return diagnostics in the format of microversion 2.48."""
 
-        def work() -> dict[str, object]:
+        def call() -> dict[str, object]:
             domain = self._domain(server_id)
             _, maximum_kib, used_kib, count, busy_ns = domain.info()
             devices = devices_of(domain.XMLDesc())
@@ -552,7 +552,7 @@ class LibvirtHypervisor:
                 ],
             }
 
-        return await self._run(work)
+        return await self._run(call)
 
     def _uptime_s(self, server_id: str) -> int:
         started_us = self._started_us.get(server_id, self._env.wall_us())

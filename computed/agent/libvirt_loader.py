@@ -53,7 +53,7 @@ def _load_from_debian(name: str) -> None:
         None if module_path is None else importlib.util.spec_from_file_location(name, module_path)
     )
     if spec is None or spec.loader is None:
-        raise Unavailable("NoLibvirt", f"guests need libvirt: apt-get install {PACKAGE}")
+        raise Unavailable("NoLibvirt", f"libvirt is not installed: run `apt-get install {PACKAGE}`")
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
     spec.loader.exec_module(module)

@@ -60,7 +60,7 @@ for name in run lib log cache etc; do
   case $name in cache) mount --bind "$2" "$place";; *) mount --bind "$1/$name" "$place";; esac
 done
 ulimit -c 0  # a guest that crashes its QEMU would leave all its memory on our disk
-cd "$1"  # for its log, whose name may have no blank
+cd "$1"  # the log path of libvirtd must not contain spaces
 exec libvirtd -f /etc/libvirt/libvirtd.conf -p "$1/libvirtd.pid"
 """
 QEMU_CONF = """\
@@ -162,7 +162,9 @@ class Libvirtd:
         programs = (LIBVIRTD, VIRTLOGD, "nsenter", "unshare")
         missing = [name for name in programs if shutil.which(name) is None]
         if missing:
-            raise Unavailable("NoLibvirt", f"guests need {', '.join(missing)}")
+            raise Unavailable(
+                "NoLibvirt", f"missing programs required to run guests: {', '.join(missing)}"
+            )
         await self._configure(host_uuid)
         if not self.pid():
             self.socket.unlink(missing_ok=True)

@@ -97,7 +97,7 @@ class CommandLog:
         except OSError as error:
             # Log each error only once, because logs also need disk space.
             if self._last_error != (fault := str(error)):
-                log.error("%s cannot be written: %s", self._path, fault)
+                log.error("could not write %s: %s", self._path, fault)
             self._last_error = fault
         else:
             self._stored, self._last_error = dict(self.done), ""
@@ -125,7 +125,7 @@ class Agent:
     Call `run_forever` to run it until cancelled.
 
     `boots_max` limits concurrent boots when all guests restart, such as after a power cut, and None
-    means no limit. Under emulation, guests that boot together take twice as long. `memory` stores
+    means no limit. Under emulation, guests that boot together take twice as long. `nvram` stores
     the guests' UEFI variables.
     """
 
@@ -137,13 +137,13 @@ class Agent:
         commands: CommandLog,
         *,
         boots_max: int | None = None,
-        memory: NvramStore | None = None,
+        nvram: NvramStore | None = None,
     ) -> None:
         self._hypervisor = hypervisor
         self._api = api
         self._commands = commands
         self._boots_max = boots_max
-        self._nvram = memory
+        self._nvram = nvram
         self._power_actions = {
             reconcile.START: hypervisor.start,
             reconcile.STOP: hypervisor.stop,
@@ -267,7 +267,7 @@ class Agent:
             if now_s - last.at_s < RESTART_BACKOFF_S[min(count, len(RESTART_BACKOFF_S) - 1)]:
                 return False
         self._restarts[server_id] = _Restart(now_s, count + 1, last)
-        log.warning("server %s ended by itself and is started again", server_id)
+        log.warning("server %s stopped unexpectedly; restarting it", server_id)
         return True
 
     def _undo_restart(self, server_id: str) -> None:

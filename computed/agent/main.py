@@ -83,13 +83,13 @@ async def serve(data: Path) -> None:
     boots_max = None if virt_type == "kvm" else os.cpu_count()
     nvram = NvramStore(paths.guest_dir, api)
     commands = CommandLog(paths.command_log)
-    agent = Agent(paths.host, hypervisor, api, commands, boots_max=boots_max, memory=nvram)
+    agent = Agent(paths.host, hypervisor, api, commands, boots_max=boots_max, nvram=nvram)
 
     metrics_port = await daemon.serve_metrics(
         Metrics(lambda: {"compute_machines": len(agent.observed)})
     )
     daemon.report_ready({"metrics": metrics_port})
-    log.info("guests run by %s", "the processor" if virt_type == "kvm" else "software emulation")
+    log.info("guests use %s", "KVM" if virt_type == "kvm" else "software emulation")
     meters_dir, get_statistics = paths.directory / OUTBOX_DIR, hypervisor.statistics
     meters = partial(open_meters, env, paths.host, get_statistics, link, meters_dir, installation)
     tasks = [

@@ -171,7 +171,7 @@ class Meters:
                 if self._settings.meters:
                     await self.measure()
             except RingstackError as error:
-                log.warning("guests cannot be measured: %s", error.message)
+                log.warning("could not collect guest statistics: %s", error.message)
             except OSError as error:
                 log.warning("could not store measurements: %s", error)
 

@@ -66,7 +66,7 @@ class NvramStore:
             try:
                 await asyncio.to_thread(lambda: write_durably(path, _decompress(data)))
             except Corrupt as error:  # Most guests can boot without their saved variables.
-                log.warning("server %s begins with new firmware variables: %s", server_id, error)
+                log.warning("server %s starts with default UEFI variables: %s", server_id, error)
 
     async def upload(self, server_id: str) -> None:
         """Upload a server's variables if they have changed, or raise Unavailable.
@@ -110,5 +110,5 @@ def _decompress(data: bytes) -> bytes:
     except zlib.error as error:
         raise Corrupt("Firmware", f"the UEFI variables cannot be decompressed: {error}") from None
     if not decompressor.eof:
-        raise Corrupt("Firmware", "the UEFI variable data is cut off or too large")
+        raise Corrupt("Firmware", "the UEFI variable data is truncated or too large")
     return variables

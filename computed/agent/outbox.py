@@ -86,7 +86,7 @@ class Outbox:
             except OSError as error:
                 if error.errno not in DATA_LOSS_ERRNOS:
                     raise
-                log.error("batch %d is lost: %s", number, error)
+                log.error("measurement batch %d was lost: %s", number, error)
                 del self._sizes[number]
                 self._path(number).unlink(missing_ok=True)
         return None

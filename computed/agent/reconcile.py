@@ -70,16 +70,16 @@ class Step(msgspec.Struct, frozen=True):
 
 
 def plan_steps(
-    desired: DesiredHostState, observed: Mapping[str, Observed], done: Mapping[str, int]
+    desired: DesiredHostState, observed: Mapping[str, Observed], completed: Mapping[str, int]
 ) -> list[Step]:
     """Return the steps to run now for all servers.
 
-    `done` maps each server ID to its highest completed command, from the host's durable record.
+    `completed` maps each server ID to its last completed command, from the host's durable record.
     """
     planned: list[Step] = []
     for server in desired.servers:
         guest = observed.get(server.server_id) or Observed(server.server_id, ABSENT)
-        last_completed = max(done.get(server.server_id, 0), guest.command_done)
+        last_completed = max(completed.get(server.server_id, 0), guest.command_done)
         planned += server_steps(server, guest, last_completed)
     return planned
 

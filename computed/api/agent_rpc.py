@@ -98,7 +98,7 @@ class HostAgentApi:
         except msgspec.MsgspecError as error:
             raise bad_request(f"The report is malformed: {error}") from None
         if not host or len(host) > HOST_CHARS or report.capacity.memory_mb < 0:
-            raise bad_request("That is no host.")
+            raise bad_request("The host name or the reported capacity is invalid.")
         async with self._report_locks[
             host
         ]:  # Serialize reports per host, or an older report could overwrite a newer one.
@@ -228,7 +228,7 @@ async def _server_id_on_caller_host(db: Connection, call: ApiRequest) -> str:
     """
     host, server_id = _authorized_host(call), call.variables["server_id"]
     if (await servers.get(db, server_id))["host"] != host:
-        raise Fault(404, "That server is not on this host.")
+        raise Fault(404, f"Server {server_id} is not on this host.")
     return server_id
 
 

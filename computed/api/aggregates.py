@@ -10,7 +10,7 @@ from computed.access import authorize_for_project, caller_project, is_admin
 from computed.api import listing
 from computed.api.paths import with_project_variants
 from computed.api.schemas import aggregate_metadata, integer, single_key_body, trimmed_name
-from computed.api.services_hypervisors import get_host_or_404
+from computed.api.services import get_host_or_404
 from computed.db import hosts, quotas, servers
 from computed.fault import not_implemented
 from computed.service import Service
@@ -214,11 +214,11 @@ class Aggregates:
         call.allow()
         async with self._database.read() as db:
             await self._row(db, call)
-        raise not_implemented("Caching images on hosts: disks are read from the ring;")
+        raise not_implemented("Image pre-caching")
 
 
 GROUP_BEFORE_2_64 = ObjectSchema(
-    {"name": trimmed_name, "policies": array(choice(*POLICIES), least=1, most=1)},
+    {"name": trimmed_name, "policies": array(choice(*POLICIES), minimum=1, maximum=1)},
     ["name", "policies"],
     more=False,
 )
@@ -311,7 +311,9 @@ class ServerGroups:
         (GROUP_SINCE_2_64 if version >= (2, 64) else GROUP_BEFORE_2_64)(fields, "server_group")
         policy = fields.get("policy") or fields["policies"][0]
         if policy.startswith("soft") and version < (2, 15):
-            raise bad_request("Invalid input for field 'policies': it begins with version 2.15")
+            raise bad_request(
+                "Invalid input for field 'policies': soft policies require microversion 2.15"
+            )
         if fields.get("rules") and policy != "anti-affinity":
             raise bad_request("Only anti-affinity policy supports rules.")
         rules = {name: int(value) for name, value in (fields.get("rules") or {}).items()}

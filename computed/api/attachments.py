@@ -66,7 +66,7 @@ ATTACH_INTERFACE = single_key_body(
             "net_id": uuid,
             "port_id": uuid,
             "fixed_ips": array(
-                ObjectSchema({"ip_address": any_address}, ["ip_address"]), least=1, most=1
+                ObjectSchema({"ip_address": any_address}, ["ip_address"]), minimum=1, maximum=1
             ),
             "tag": tag,
         },

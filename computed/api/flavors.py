@@ -66,7 +66,7 @@ def validate_extra_specs(value: Any, where: str) -> None:
             or not isinstance(item, (str, int, float))
             or len(str(item)) > 255
         ):
-            raise invalid_field(f"{where}.{key}", item, "is not text of at most 255 characters")
+            raise invalid_field(f"{where}.{key}", item, "is not a string of at most 255 characters")
 
 
 NEW_FLAVOR = ObjectSchema(

@@ -92,7 +92,7 @@ class ImageProxy:
         image_id = call.variables["image_id"]
         path = f"/images/{quote(image_id, safe='')}"
         image = await self._authorized_client(call).image(
-            "GET", path, what=f"Image {image_id[:80]}"
+            "GET", path, label=f"Image {image_id[:80]}"
         )
         return dict(image)
 
@@ -173,7 +173,7 @@ class ImageProxy:
     async def delete(self, call: ApiRequest) -> None:
         image_id = call.variables["image_id"]
         path = f"/images/{quote(image_id, safe='')}"
-        await self._authorized_client(call).image("DELETE", path, what=f"Image {image_id[:80]}")
+        await self._authorized_client(call).image("DELETE", path, label=f"Image {image_id[:80]}")
 
     async def metadata(self, call: ApiRequest) -> dict[str, Any]:
         """Return the image's properties as metadata."""

@@ -119,7 +119,7 @@ class NetworkProxy:
         name = call.variables["network_id"]
         path = f"/networks/{quote(name, safe='')}"
         response_body = await self._authorized_client(call).network(
-            "GET", path, what=f"Network {name[:80]}"
+            "GET", path, label=f"Network {name[:80]}"
         )
         return dict(response_body["network"])
 
@@ -184,7 +184,7 @@ class NetworkProxy:
     async def show_floating_ip(self, call: ApiRequest) -> dict[str, Any]:
         client, name = self._authorized_client(call), call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
-        response_body = await client.network("GET", path, what=f"Floating IP {name[:80]}")
+        response_body = await client.network("GET", path, label=f"Floating IP {name[:80]}")
         return {"floating_ip": await self._render_floating_ip(client, response_body["floatingip"])}
 
     async def allocate_floating_ip(self, call: ApiRequest) -> dict[str, Any]:
@@ -204,7 +204,9 @@ class NetworkProxy:
         """Release a floating IP."""
         name = call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
-        await self._authorized_client(call).network("DELETE", path, what=f"Floating IP {name[:80]}")
+        await self._authorized_client(call).network(
+            "DELETE", path, label=f"Floating IP {name[:80]}"
+        )
 
     async def _render_group(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         ids = {rule.get("remote_group_id") for rule in row.get("security_group_rules", ())}
@@ -280,7 +282,7 @@ class NetworkProxy:
         """Show a security group."""
         client = self._authorized_client(call)
         path, label = self._group_path(call)
-        response_body = await client.network("GET", path, what=label)
+        response_body = await client.network("GET", path, label=label)
         return {"security_group": await self._render_group(call, response_body["security_group"])}
 
     def _group_attributes(self, call: ApiRequest) -> dict[str, Any]:
@@ -306,14 +308,14 @@ class NetworkProxy:
         client = self._authorized_client(call)
         path, label = self._group_path(call)
         body = {"security_group": self._group_attributes(call)}
-        response_body = await client.network("PUT", path, body, what=label)
+        response_body = await client.network("PUT", path, body, label=label)
         return {"security_group": await self._render_group(call, response_body["security_group"])}
 
     async def delete_group(self, call: ApiRequest) -> None:
         client = self._authorized_client(call)
         path, label = self._group_path(call)
         try:
-            await client.network("DELETE", path, what=label)
+            await client.network("DELETE", path, label=label)
         except Fault as fault:
             raise Fault(400 if fault.status == 409 else fault.status, fault.message) from None
 
@@ -324,7 +326,7 @@ class NetworkProxy:
         if len(group_id.replace("-", "")) != 32:
             raise bad_request("Security group id should be uuid")
         await client.network(
-            "GET", f"/security-groups/{group_id}", what=f"Security group {group_id}"
+            "GET", f"/security-groups/{group_id}", label=f"Security group {group_id}"
         )
         protocol = fields.get("ip_protocol")
         low, high = _parse_port(fields, "from_port"), _parse_port(fields, "to_port")
@@ -361,7 +363,7 @@ class NetworkProxy:
             raise bad_request("Rule id should be uuid")
         path = f"/security-group-rules/{quote(name, safe='')}"
         await self._authorized_client(call).network(
-            "DELETE", path, what=f"Security group rule {name}"
+            "DELETE", path, label=f"Security group rule {name}"
         )
 
     async def list_groups_of_server(self, call: ApiRequest) -> dict[str, Any]:

@@ -24,19 +24,19 @@ class ProxyClient:
     def __init__(self, service: Service, call: ApiRequest) -> None:
         self._apps, self._call = service.apps, call
 
-    async def network(self, method: str, path: str, body: Any = None, *, what: str = "") -> Any:
+    async def network(self, method: str, path: str, body: Any = None, *, label: str = "") -> Any:
         """Call the Networking API and convert an error response to a Fault."""
         status, response_body = await self._apps.request(
             self._call, method, f"/network/v2.0{path}", body
         )
-        return body_or_fault(status, response_body, what)
+        return body_or_fault(status, response_body, label)
 
-    async def image(self, method: str, path: str, body: Any = None, *, what: str = "") -> Any:
+    async def image(self, method: str, path: str, body: Any = None, *, label: str = "") -> Any:
         """Call the Image API and convert an error response to a Fault."""
         status, response_body = await self._apps.request(
             self._call, method, f"/image/v2{path}", body
         )
-        return body_or_fault(status, response_body, what)
+        return body_or_fault(status, response_body, label)
 
 
 def body_or_fault(status: int, response_body: Any, label: str) -> Any:

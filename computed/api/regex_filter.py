@@ -61,7 +61,7 @@ class Pattern:
             else:
                 classes[token] = predicate, classes.get(token, (predicate, 0))[1] | bit
         if len(classes) > CLASSES_MAX:
-            raise bad_request("The pattern has too many different classes.")
+            raise bad_request("The pattern has too many distinct character classes.")
         self._classes = tuple(classes.values())
 
     def search(self, text: str) -> bool:
@@ -124,7 +124,7 @@ def _parse_atom(text: str, index: int) -> tuple[CharPredicate | None, int]:
     if char == "[":
         return _parse_class(text, index + 1)
     if char in "()|{}*+?":
-        raise bad_request(f"'{char}' is not allowed there in a pattern.")
+        raise bad_request(f"'{char}' is not allowed at this position in the pattern.")
     return None, index + 1
 
 

@@ -10,6 +10,7 @@ from computed.api.aggregates import Aggregates, ServerGroups
 from computed.api.attachments import Interfaces, VolumeAttachments
 from computed.api.events import Events
 from computed.api.flavors import Flavors
+from computed.api.hypervisors import Hypervisors
 from computed.api.image_proxy import ImageProxy
 from computed.api.instance_actions import Consoles, Diagnostics, InstanceActions, Migrations
 from computed.api.keypairs import Keypairs
@@ -18,7 +19,7 @@ from computed.api.quotas_usage import Limits, Quotas, Usage
 from computed.api.server_actions import ServerActions
 from computed.api.server_metadata import Metadata, Password, Tags
 from computed.api.servers import Servers
-from computed.api.services_hypervisors import Hypervisors, LegacyHosts, Services, Zones
+from computed.api.services import LegacyHosts, Services, Zones
 from computed.api.volume_proxy import VolumeProxy
 from computed.service import Service
 

@@ -116,9 +116,11 @@ class ServerActions:
             [Actions("POST", "/servers/{server_id}/action", actions).route]
         )
 
-    async def _get_server(self, db: Connection, call: ApiRequest, *, locked: bool = False) -> Row:
+    async def _get_server(
+        self, db: Connection, call: ApiRequest, *, allow_locked: bool = False
+    ) -> Row:
         row = await get_authorized_server(db, call)
-        if not locked:
+        if not allow_locked:
             servers.check_unlocked(call, row)
         return row
 
@@ -169,7 +171,7 @@ class ServerActions:
                 "Invalid input for field 'lock': a lock reason requires microversion 2.73"
             )
         async with self._database.write() as db:
-            row = await self._get_server(db, call, locked=True)
+            row = await self._get_server(db, call, allow_locked=True)
             is_owner = (
                 row["user_id"] == call.identity.user_id
                 or row["project_id"] == call.identity.project_id
@@ -189,7 +191,7 @@ class ServerActions:
     async def unlock(self, call: ApiRequest) -> None:
         """Unlock the server. Only an administrator can remove a lock that an administrator set."""
         async with self._database.write() as db:
-            row = await self._get_server(db, call, locked=True)
+            row = await self._get_server(db, call, allow_locked=True)
             if row["locked"] and row["locked_by"] == "admin":
                 override = f"{API}os-lock-server:unlock:unlock_override"
                 call.allow(override, of=policy_target(row))
@@ -387,7 +389,7 @@ class ServerActions:
         """
         state = call.body["os-resetState"]["state"]
         async with self._database.write() as db:
-            row = await self._get_server(db, call, locked=True)
+            row = await self._get_server(db, call, allow_locked=True)
             columns = await rescue_rebuild.image_columns_to_restore(db, row)
             await images.cancel_jobs(db, self._service, row["id"], "server.")
             if not servers.is_built(row) and row["task_state"] != "deleting":
@@ -456,7 +458,7 @@ class ServerActions:
         fields = call.body["os-getConsoleOutput"] or {}
         length = fields.get("length")
         async with self._database.read() as db:
-            row = await self._get_server(db, call, locked=True)
+            row = await self._get_server(db, call, allow_locked=True)
         console_log = await consoles.get_output(self._service, row)
         lines = console_log.split("\n")
         if length is not None and int(length) >= 0:

@@ -18,7 +18,7 @@ from core.sql.rows import Row
 
 API = "os_compute_api:"
 METADATA_BODY, META_BODY = single_key_body("metadata", metadata), single_key_body("meta", metadata)
-TAGS = single_key_body("tags", array(tag, most=50))
+TAGS = single_key_body("tags", array(tag, maximum=50))
 TAG_COUNT_MAX = 50
 
 

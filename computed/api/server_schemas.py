@@ -153,7 +153,7 @@ COMMON_FIELDS: dict[str, Check] = {
     "user_data": base64_text(USER_DATA_CHARS),
     "description": nullable(description_text),
     "key_name": name,
-    "trusted_image_certificates": nullable(array(text(1, 255), least=1, most=50)),
+    "trusted_image_certificates": nullable(array(text(1, 255), minimum=1, maximum=50)),
     "hostname": HOSTNAME,
 }
 CREATE_FIELDS: dict[str, Check] = {
@@ -169,7 +169,7 @@ CREATE_FIELDS: dict[str, Check] = {
     "max_count": integer(1),
     "return_reservation_id": flag,
     "security_groups": array(security_group),
-    "tags": array(tag, most=50, unique=True),
+    "tags": array(tag, maximum=50, unique=True),
     "host": text(1, 255),
     "hypervisor_hostname": text(1, 255),
     "os:scheduler_hints": any_object,

@@ -291,17 +291,17 @@ async def build_disk_rows(
     fields: Row,
     *,
     image: Image | None,
-    origin: Row,
+    boot_image: Row,
     flavor: Row,
 ) -> list[Row]:
     """Return all disk rows of a new server, with the boot disk first.
 
-    `origin` is the result of `boot_image_metadata`.
+    `boot_image` is the result of `boot_image_metadata`.
 
     Raises:
         Fault: 400 for invalid mappings, or 403 for too many disks.
     """
-    properties = origin.get("properties", {})
+    properties = boot_image.get("properties", {})
     bus = image_properties.disk_bus(properties)
     mappings = merged_mappings(call, fields, image)
     disks = [
@@ -406,7 +406,9 @@ async def _mapping_disk_row(
     columns |= _kind_and_bus(mapping, properties, local=target == "local")
     if target == "local":
         if columns["volume_type"]:  # A local disk is created with the service's permissions.
-            raise bad_request("Block Device Mapping is Invalid: a local disk has no volume type.")
+            raise bad_request(
+                "Block Device Mapping is Invalid: a local disk cannot have a volume type."
+            )
         if source == "blank":
             columns |= _blank_disk_columns(mapping.get("guest_format") or "", size, flavor)
         return _local_disk_row(service, source, str(uuid), columns, image=image, flavor=flavor)
@@ -417,7 +419,7 @@ async def _mapping_disk_row(
         )
     if source == "volume":
         return await _volume_disk_row(
-            db, service, call, str(uuid), columns, imaged=image is not None
+            db, service, call, str(uuid), columns, has_image=image is not None
         )
     if source == "snapshot":
         try:
@@ -482,11 +484,11 @@ async def _volume_disk_row(
     volume_id: str,
     columns: Row,
     *,
-    imaged: bool,
+    has_image: bool,
 ) -> Row:
     """Return the disk row for one of the caller's volumes.
 
-    If `imaged` is set, the request names an image, so the volume need not be bootable.
+    If `has_image` is set, the request names an image, so the volume need not be bootable.
     """
     try:
         volume = await service.volumes.volume(db, call, volume_id)
@@ -500,7 +502,7 @@ async def _volume_disk_row(
             f"Block Device Mapping is Invalid: volume {volume_id} is {volume.status}, it must "
             "be available."
         )
-    if columns["boot_index"] == 0 and not (volume.bootable or imaged):
+    if columns["boot_index"] == 0 and not (volume.bootable or has_image):
         raise bad_request(f"Block Device {volume_id} is not bootable.")
     columns["size_gb"] = volume.size_gb
     return disk_row(service, "volume", volume_id, volume_id=volume_id, **columns)

@@ -164,7 +164,7 @@ async def _resolve_references(
     if boot_image.get("min_ram", 0) > flavor["ram_mb"]:
         raise bad_request("Flavor's memory is too small for requested image.")
     disks = await create_request.build_disk_rows(
-        db, service, call, fields, image=image, origin=boot_image, flavor=flavor
+        db, service, call, fields, image=image, boot_image=boot_image, flavor=flavor
     )
     if image is not None:
         create_request.check_size(image, flavor, local=disks[0]["hidden"])

@@ -22,7 +22,7 @@ async def build(service: Service, job_row: Row) -> Finish:
     """Build a scheduled server and wait until its guest is running."""
     job = ServerJob(service, job_row)
     row = await job.server()
-    assert row["host"], "a server is placed before it is built"
+    assert row["host"], "a server must be scheduled before it is built"
     if not row["present"]:
         await claim_deferred_devices(job)
 
@@ -91,7 +91,7 @@ async def clean_up_failed_build(service: Service, job_row: Row) -> Finish:
     async def finish(db: Connection) -> None:
         current = await rows.by_id(db, servers.TABLE, job.server_id)
         if current is not None and not servers.is_built(current):
-            await devices.release_all(db, service, current, at_end=False)
+            await devices.release_all(db, service, current, deleting=False)
             await claims.release(db, service, job.server_id)
             await servers.update(db, service, job.server_id, host=None)
 
@@ -113,7 +113,7 @@ async def delete(service: Service, job_row: Row) -> Finish:
 async def finish_delete(db: Connection, service: Service, row: Row, action_id: str) -> None:
     """Mark a server that has left its host as deleted, and release its resources."""
     now_us = service.now_us()
-    await devices.release_all(db, service, row, at_end=True)
+    await devices.release_all(db, service, row, deleting=True)
     if row["hints"].get("shelved_image"):
         await service.images.delete(db, row["hints"]["shelved_image"])
     await rows.delete(db, servers.FIRMWARE, servers.FIRMWARE.c.id == row["id"])

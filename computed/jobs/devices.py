@@ -499,7 +499,7 @@ async def release_nic(db: Connection, service: Service, server: Row, nic: Row) -
         release = (
             service.networks.delete_port if nic["owns_port"] else service.networks.release_port
         )
-        await release(db, nic["port_id"], nic["server_id"], let_go=is_unplugged)
+        await release(db, nic["port_id"], nic["server_id"], released=is_unplugged)
     await rows.delete(db, servers.NICS, servers.NICS.c.id == nic["id"])
 
 
@@ -511,14 +511,14 @@ async def close_disks(job: ServerJob) -> None:
             await job.service.volumes.close_export(disk["attachment_id"], host)
 
 
-async def release_all(db: Connection, service: Service, server: Row, *, at_end: bool) -> None:
+async def release_all(db: Connection, service: Service, server: Row, *, deleting: bool) -> None:
     """Release all of a server's disks and ports.
 
-    If `at_end` is set, volumes marked `delete_on_termination` are deleted. Otherwise only volumes
+    If `deleting` is set, volumes marked `delete_on_termination` are deleted. Otherwise only volumes
     created for the server are deleted.
     """
     for disk in await servers.get_disks(db, server["id"]):
-        delete_volume = disk["delete_with_server"] if at_end else was_created_for_server(disk)
+        delete_volume = disk["delete_with_server"] if deleting else was_created_for_server(disk)
         await release_disk(db, service, server, disk, with_volume=delete_volume)
     for nic in await servers.get_nics(db, server["id"]):
         await release_nic(db, service, server, nic)

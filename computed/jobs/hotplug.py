@@ -53,7 +53,7 @@ async def cancel_pending_attach(
         if job_row["parameters"]["part_id"] == device_id:
             action_id = job_row["parameters"]["action_id"]
             await servers.record_action_finish(
-                db, service, action_id, host=None, error="it was detached"
+                db, service, action_id, host=None, error="the device was detached"
             )
             await servers.JOBS.end(db, job_row["id"])
 

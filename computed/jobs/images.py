@@ -36,7 +36,7 @@ async def fill_image(job: ServerJob, image_id: str) -> None:
         raise Refused("NoDisk", "the server has no disk to create an image from")
     owner = devices.owner_context(service, await job.server(), root)
 
-    async def take() -> None:
+    async def create_snapshots() -> None:
         if "snapshot_id" not in job.parameters:
             async with job.transaction() as db:
                 snapshot = await service.volumes.snapshot_create(
@@ -46,7 +46,7 @@ async def fill_image(job: ServerJob, image_id: str) -> None:
         await wait_for_snapshots(job, owner, [job.parameters["snapshot_id"]])
 
     if not job.parameters.get("filled"):
-        await quiesce.take_snapshots(job, take, started="snapshot_id" in job.parameters)
+        await quiesce.take_snapshots(job, create_snapshots, started="snapshot_id" in job.parameters)
         async with job.transaction() as db:
             snapshot = await service.volumes.snapshot(db, owner, job.parameters["snapshot_id"])
             await service.images.fill(db, image_id, snapshot.location)
@@ -175,14 +175,16 @@ async def create_volume_backed_image(service: Service, job_row: Row) -> Finish:
     job = ServerJob(service, job_row)
     await job.update(task_state="image_pending_upload")
 
-    async def take() -> None:
+    async def create_snapshots() -> None:
         if job.parameters.get("quiesce"):  # The request deferred the snapshots until the freeze.
             async with job.transaction() as db:
                 await service.volumes.snapshots_start(db, job.parameters["snapshot_ids"])
                 await job.save_progress(db, started=True)
         await wait_for_snapshots(job, service.context(), job.parameters["snapshot_ids"])
 
-    await quiesce.take_snapshots(job, take, started=job.parameters.get("started", False))
+    await quiesce.take_snapshots(
+        job, create_snapshots, started=job.parameters.get("started", False)
+    )
 
     async def finish(db: Connection) -> None:
         row = await rows.by_id(db, servers.TABLE, job.server_id)
@@ -242,7 +244,7 @@ async def cancel_jobs(
         if job_row["kind"] in HANDLERS:
             await delete_unfinished_image(db, service, job_row["parameters"])
         elif job_row["kind"] == "server.shelve" and job_row["parameters"].get("image_id"):
-            await delete_unfinished_image(db, service, job_row["parameters"], done=True)
+            await delete_unfinished_image(db, service, job_row["parameters"], even_if_complete=True)
         elif job_row["kind"] == "server.reimage":
             await devices.sync_with_root_volume(db, service, server_id, job_row["parameters"])
     conditions = table.c.kind.startswith(kind_prefix), table.c.kind != "server.delete"
@@ -250,14 +252,14 @@ async def cancel_jobs(
 
 
 async def delete_unfinished_image(
-    db: Connection, service: Service, job_params: Row, *, done: bool = False
+    db: Connection, service: Service, job_params: Row, *, even_if_complete: bool = False
 ) -> None:
     """Delete an unfinished image and the snapshots taken for it.
 
-    An image that already has its contents is kept unless `done` is set, because users may delete
-    the server as soon as the image is active.
+    An image that already has its contents is kept unless `even_if_complete` is set, because users
+    may delete the server as soon as the image is active.
     """
-    remove = service.images.delete if done else service.images.delete_if_incomplete
+    remove = service.images.delete if even_if_complete else service.images.delete_if_incomplete
     await remove(db, job_params["image_id"])
     for snapshot_id in (*job_params.get("snapshot_ids", ()), job_params.get("snapshot_id")):
         if snapshot_id is not None:

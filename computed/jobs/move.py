@@ -31,11 +31,11 @@ async def define_on_host(job: ServerJob, host: str) -> None:
         if disk["connection"] and disk["connection"].get("at") != host:
             await devices.disconnect_disk(job, disk)
 
-    async def arrive(db: Connection) -> None:
+    async def bind_and_define(db: Connection) -> None:
         await devices.bind_nics(db, job.service, await servers.get(db, job.server_id))
         await servers.update(db, job.service, job.server_id, present=True)
 
-    await devices.connect_disks(job, host, arrive)
+    await devices.connect_disks(job, host, bind_and_define)
 
 
 async def bring_up_on_host(job: ServerJob, host: str, *, power_on: bool) -> None:
@@ -243,7 +243,7 @@ async def on_shelve_failure(service: Service, db: Connection, job_row: Row, reas
     """Put the server in ERROR and delete the image, since the disk is still intact."""
     row = await rows.by_id(db, servers.TABLE, job_row["subject_id"])
     if row is not None and job_row["parameters"].get("image_id"):
-        await delete_unfinished_image(db, service, job_row["parameters"], done=True)
+        await delete_unfinished_image(db, service, job_row["parameters"], even_if_complete=True)
         await servers.update(db, service, row["id"], hints=hints_without_shelved_image(row))
     await on_failure(service, db, job_row, reason)
 

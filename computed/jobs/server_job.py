@@ -119,7 +119,7 @@ class ServerJob:
         return {**row, **columns}
 
     async def wait_until_absent(self) -> Row:
-        """Wait until the host reports the guest absent, or until `DELETE_CONFIRM_TIMEOUT_US` has passed."""
+        """Wait up to `DELETE_CONFIRM_TIMEOUT_US` for the host to report the guest absent."""
         return await self.wait_until(is_absent, timeout_us=DELETE_CONFIRM_TIMEOUT_US)
 
     async def wait_until(

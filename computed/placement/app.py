@@ -50,5 +50,5 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(error_response, PLACEMENT_MICROVERSIONS),
+        conventions=ApiConventions(error_response, PLACEMENT_MICROVERSIONS),
     )

@@ -39,4 +39,6 @@ def error_response(fault: Fault) -> Response:
 
 def concurrent_update(label: str) -> CodedFault:
     """Return a 409 fault for a resource that was changed concurrently."""
-    return CodedFault(409, f"{label} has been changed concurrently: read it again.", CONCURRENT)
+    return CodedFault(
+        409, f"{label} was modified concurrently. Fetch it again and retry.", CONCURRENT
+    )

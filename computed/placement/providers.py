@@ -431,7 +431,9 @@ class Providers:
             if new == (name in current):
                 raise Fault(
                     409 if new else 400,
-                    f"Inventory of {name[:80]}: it is {'there already' if new else 'not there'}.",
+                    f"An inventory of class {name[:80]} already exists."
+                    if new
+                    else f"No inventory of class {name[:80]} exists.",
                 )
             generation = await self._increment_generation(
                 db, row, call.body.get("resource_provider_generation")

@@ -76,7 +76,7 @@ class SchedulingResult(NamedTuple):
     def summary(self) -> str:
         """Return the reasons as one line for a server's fault message."""
         if not self.reasons:
-            return "No valid host was found. There is no host."
+            return "No valid host was found. No compute hosts are registered."
         details = "; ".join(f"{host}: {reason}" for host, _, reason in self.reasons[:5])
         omitted = len(self.reasons) - 5
         return f"No valid host was found. {details}" + (

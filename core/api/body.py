@@ -21,7 +21,7 @@ def decode_json(raw: bytes) -> Any:
     try:
         document = msgspec.json.decode(raw)
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
-        raise ValueError("it is no JSON") from None
+        raise ValueError("the text is not valid JSON") from None
     if raw.count(b"[") + raw.count(b"{") > DEPTH_MAX and _is_deep(document):
         raise ValueError("the JSON is nested too deeply")
     return document

@@ -60,16 +60,16 @@ def invalid_field(where: str, value: Any, reason: str) -> Exception:
     return bad_request(f"Invalid input for field '{where}': {value_text} {reason}")
 
 
-def text(least: int = 0, most: int | None = None, *, pattern: str | None = None) -> Check:
+def text(minimum: int = 0, maximum: int | None = None, *, pattern: str | None = None) -> Check:
     """Return a validator for a string of limited length that fully matches `pattern`."""
     compiled = re.compile(pattern) if pattern else None
 
     def check(value: Any, where: str) -> None:
         if not isinstance(value, str):
             raise invalid_field(where, value, "is not of type 'string'")
-        if len(value) < least:
+        if len(value) < minimum:
             raise invalid_field(where, value, "is too short")
-        if most is not None and len(value) > most:
+        if maximum is not None and len(value) > maximum:
             raise invalid_field(where, value, "is too long")
         if compiled is not None and not compiled.fullmatch(value):
             raise invalid_field(where, value, "does not match the required pattern")
@@ -85,14 +85,14 @@ def boolean(value: Any, where: str) -> None:
         raise invalid_field(where, value, "is not of type 'boolean'")
 
 
-def integer(least: int = -INTEGER_MAX, most: int = INTEGER_MAX) -> Check:
+def integer(minimum: int = -INTEGER_MAX, maximum: int = INTEGER_MAX) -> Check:
     """Return a validator for an integer within an inclusive range."""
 
     def check(value: Any, where: str) -> None:
         if isinstance(value, bool) or not isinstance(value, int):
             raise invalid_field(where, value, "is not of type 'integer'")
-        if not least <= value <= most:
-            raise invalid_field(where, value, f"is not between {least} and {most}")
+        if not minimum <= value <= maximum:
+            raise invalid_field(where, value, f"is not between {minimum} and {maximum}")
 
     return check
 
@@ -117,14 +117,14 @@ def nullable(inner: Check) -> Check:
     return check
 
 
-def array(inner: Check, *, least: int = 0, most: int = 10_000, unique: bool = False) -> Check:
+def array(inner: Check, *, minimum: int = 0, maximum: int = 10_000, unique: bool = False) -> Check:
     """Return a validator for a list whose items all pass `inner`."""
 
     def check(value: Any, where: str) -> None:
         if not isinstance(value, list):
             raise invalid_field(where, value, "is not of type 'array'")
-        if not least <= len(value) <= most:
-            raise invalid_field(where, value, f"does not have {least} to {most} items")
+        if not minimum <= len(value) <= maximum:
+            raise invalid_field(where, value, f"does not have {minimum} to {maximum} items")
         for number, item in enumerate(value):
             inner(item, f"{where}[{number}]")
         if unique and len({repr(item) for item in value}) != len(value):

@@ -53,7 +53,9 @@ def headers_for(
     return {
         "x-amz-content-sha256": digest,
         "x-amz-date": timestamp,
-        "Authorization": f"{ALGORITHM} {credential}, SignedHeaders={SIGNED_HEADERS}, Signature={signature}",
+        "Authorization": (
+            f"{ALGORITHM} {credential}, SignedHeaders={SIGNED_HEADERS}, Signature={signature}"
+        ),
     }
 
 

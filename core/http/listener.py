@@ -347,7 +347,7 @@ def report_failure(request: Request, error: BaseException) -> None:
         return
     # The headers were already sent, so the connection is closed mid-body.
     if isinstance(error, RingstackError):
-        log.warning("%s %s was cut short: %s", request.method, request.path, error.message)
+        log.warning("%s %s was aborted: %s", request.method, request.path, error.message)
     else:
         log.error("request handler failed", exc_info=error)
 
@@ -356,7 +356,7 @@ async def _redirect_to_https(request: Request) -> Response:
     """Redirect a plain HTTP request to HTTPS."""
     target = f"{request.path}?{request.query}" if request.query else request.path
     location = request.site.replace("http:", "https:", 1) + target
-    text = b"This server speaks HTTPS: begin its address with https://\n"
+    text = b"This server requires HTTPS: use an https:// URL\n"
     return Response(308, [("Location", location), ("Content-Type", "text/plain")], text)
 
 

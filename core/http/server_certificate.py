@@ -45,7 +45,7 @@ class ServerCertificate:
         except (OSError, ValueError) as error:
             raise Refused(
                 "BadCertificate",
-                f"{certificate} and {key} are no certificate with its key: {error}",
+                f"{certificate} and {key} are not a valid certificate and matching key: {error}",
             ) from None
         self.context.sni_callback = self._select_context
 

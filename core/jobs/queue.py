@@ -74,16 +74,16 @@ class Job(NamedTuple):
 class JobQueue:
     """The job queue of one service.
 
-    Kinds listed in `alone` wait until all earlier jobs on the same subject have ended. Kinds listed
-    in `slow` may take hours. Together they get at most half of the worker slots, so that they
-    cannot starve quick jobs.
+    Kinds listed in `exclusive` wait until all earlier jobs on the same subject have ended. Kinds
+    listed in `slow` may take hours. Together they get at most half of the worker slots, so that
+    they cannot starve quick jobs.
     """
 
     def __init__(
-        self, table: sa.Table, alone: Collection[str] = (), slow: Collection[str] = ()
+        self, table: sa.Table, exclusive: Collection[str] = (), slow: Collection[str] = ()
     ) -> None:
         self.table = table
-        self._exclusive = alone
+        self._exclusive = exclusive
         self._slow = slow
 
     def share_key(self, row: Row) -> str:

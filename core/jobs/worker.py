@@ -116,7 +116,7 @@ def retry_delay_s(attempts: int) -> int:
 
 
 class Worker(Generic[S]):
-    """The job worker of one process. The `tidy` callback purges old data hourly."""
+    """The job worker of one process. The `purge` callback purges old data hourly."""
 
     def __init__(
         self,
@@ -124,13 +124,13 @@ class Worker(Generic[S]):
         queue: JobQueue,
         handlers: Mapping[str, JobHandler[S]],
         *,
-        tidy: Purge | None = None,
+        purge: Purge | None = None,
         concurrency: int = DEFAULT_CONCURRENCY,
     ) -> None:
         self._service = service
         self._queue = queue
         self._handlers = handlers
-        self._purge = tidy
+        self._purge = purge
         self._concurrency = concurrency
         self._owner = f"{service.node}/{service.new_id()}"[:64]
         self._tasks: set[asyncio.Task[None]] = set()
@@ -292,7 +292,7 @@ class Worker(Generic[S]):
         except Refused as error:
             await self._fail(handler, row, error.message)
         except (RingstackError, OSError, TimeoutError) as error:
-            await self._reschedule(handler, row, str(error) or "it took too long")
+            await self._reschedule(handler, row, str(error) or "timed out")
         except AttemptLost:
             raise
         except Exception as error:
@@ -321,7 +321,7 @@ class Worker(Generic[S]):
             await self._queue.release(db, row["id"], until_us)
 
     async def _fail(self, handler: JobHandler[S], row: Row, reason: str) -> None:
-        outcome = "put off" if handler.on_failure is None else "given up"
+        outcome = "postponed" if handler.on_failure is None else "abandoned"
         log.warning("%s of %s is %s: %s", row["kind"], row["subject_id"], outcome, reason)
         async with self._service.database.write() as db:
             if handler.on_failure is None:

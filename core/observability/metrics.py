@@ -66,7 +66,9 @@ class Metrics:
     async def handle(self, request: Request) -> Response:
         """Serve `GET /metrics` on the loopback listener."""
         if request.path != "/metrics":
-            return Response(404, [("Content-Type", "text/plain")], b"only /metrics is here\n")
+            return Response(
+                404, [("Content-Type", "text/plain")], b"not found: only /metrics is served\n"
+            )
         text = "".join(f"{line}\n" for line in self._lines())
         return Response(200, [("Content-Type", CONTENT_TYPE)], text.encode())
 

@@ -150,11 +150,11 @@ class FrameProtocol(asyncio.BufferedProtocol):
             )
         )
 
-    def send(self, frame: Frame, *, at_once: bool = False) -> None:
+    def send(self, frame: Frame, *, immediate: bool = False) -> None:
         """Queue a frame, or do nothing if the connection is closed.
 
         Small frames of one loop iteration are sent together, because a system call costs more than
-        a frame. `at_once` sends the frame immediately.
+        a frame. With `immediate`, the frame is sent without that delay.
         """
         if self.transport is None:
             return
@@ -162,7 +162,7 @@ class FrameProtocol(asyncio.BufferedProtocol):
         self._out.append(frame.head)
         if len(frame.body) < SMALL_BODY_BYTES:
             self._out.append(frame.body)
-            if at_once:
+            if immediate:
                 self.flush()
             elif not self.flushing:
                 self.flushing = True

@@ -79,7 +79,7 @@ class ServerConnection(FrameProtocol):
         tls = transport.get_extra_info("ssl_object")
         if tls is not None:
             self.peer = peer_name(tls)
-            if self.peer is None and self._server.guests is not None:
+            if self.peer is None and self._server.joining_handler is not None:
                 self.is_joining = True
                 self._cancel_deadline()
                 self._deadline = loop.call_later(JOIN_TIMEOUT_S, self.abort)
@@ -118,8 +118,8 @@ class ServerConnection(FrameProtocol):
     def frame_received(self, frame: Frame) -> None:
         """Dispatch a call to the server's handler."""
         if self.is_joining:
-            assert self._server.guests is not None
-            self._server.guests(self, frame)
+            assert self._server.joining_handler is not None
+            self._server.joining_handler(self, frame)
             return
         self._server.handler(self, frame)
 
@@ -146,7 +146,7 @@ class FrameServer:
 
     The handler must not block.
 
-    `tls:` addresses require `trust`. The optional `guests` handler receives the frames of peers
+    `tls:` addresses require `trust`. The optional `joining_handler` receives the frames of peers
     without a certificate, such as joining nodes. Those frames are small, few and untrusted.
     """
 
@@ -157,12 +157,12 @@ class FrameServer:
         handler: FrameHandler,
         *,
         trust: Trust | None = None,
-        guests: FrameHandler | None = None,
+        joining_handler: FrameHandler | None = None,
     ) -> None:
         self.env = env
         self.key = key
         self.handler = handler
-        self.guests = guests
+        self.joining_handler = joining_handler
         self.epoch = 0
         # A dict keeps the order deterministic for the simulator.
         self.connections: dict[ServerConnection, None] = {}
@@ -186,7 +186,9 @@ class FrameServer:
                 host,
                 port,
                 backlog=256,
-                ssl=require_trust(self._trust).server_context(guests=self.guests is not None),
+                ssl=require_trust(self._trust).server_context(
+                    allow_joining=self.joining_handler is not None
+                ),
                 ssl_handshake_timeout=TLS_S,
                 ssl_shutdown_timeout=TLS_S,
             )
@@ -435,7 +437,7 @@ class Link:
         body: Buffer,
         reply: Reply,
         *,
-        at_once: bool = False,
+        immediate: bool = False,
     ) -> int:
         """Send a call and return its number, for use with `forget`.
 
@@ -460,7 +462,7 @@ class Link:
             head,
             cast("bytes", body),
         )
-        self._connection.send(frame, at_once=at_once)
+        self._connection.send(frame, immediate=immediate)
         return number
 
     async def request(self, operation: int, device: int, head: bytes, body: Buffer = b"") -> Frame:

@@ -93,7 +93,10 @@ class Membership(msgspec.Struct, frozen=True):
         if self.member(name) is None:
             raise NotFound("UnknownNode", f"there is no node {name}")
         if name == self.keeper:
-            raise Refused("Keeper", f"{name} is the keeper: it holds the cluster's own key")
+            raise Refused(
+                "Keeper",
+                f"{name} is the primary node and cannot be removed: it holds the cluster's CA key",
+            )
         return msgspec.structs.replace(
             self,
             version=self.version + 1,

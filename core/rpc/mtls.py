@@ -75,11 +75,11 @@ class Trust:
         self.refresh()
         return name in self._admitted
 
-    def server_context(self, *, guests: bool = False) -> ssl.SSLContext:
-        """Return a TLS server context; with `guests`, client certificates are optional."""
+    def server_context(self, *, allow_joining: bool = False) -> ssl.SSLContext:
+        """Return a TLS server context; with `allow_joining`, client certificates are optional."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._load(context)
-        context.verify_mode = ssl.CERT_OPTIONAL if guests else ssl.CERT_REQUIRED
+        context.verify_mode = ssl.CERT_OPTIONAL if allow_joining else ssl.CERT_REQUIRED
         context.num_tickets = 0
         return context
 

@@ -63,7 +63,7 @@ class ServiceCalls:
             response = await self._handler(request)
             body = await read_response_body(response)
         except RingstackError as error:
-            log.warning("%s %s was cut short: %s", request.method, request.path, error.message)
+            log.warning("%s %s was aborted: %s", request.method, request.path, error.message)
             connection.reply(frame, wire.FAILED)
         except Exception:
             log.exception("%s %s failed", request.method, request.path)

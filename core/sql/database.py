@@ -50,8 +50,8 @@ CLOCK_MAX_AGE_S = 5.0
 # intervention, system error.
 SQLITE_UNAVAILABLE = frozenset({5, 6, 10, 13, 14})
 POSTGRESQL_FULL = "53100"
-FULL_MESSAGE = "The disk of the cloud's database is full: remove something, then try again."
-UNAVAILABLE_MESSAGE = "The database cannot be used for now. Please try again later."
+FULL_MESSAGE = "The database disk is full: free some space, then try again."
+UNAVAILABLE_MESSAGE = "The database is temporarily unavailable. Please try again later."
 POSTGRESQL_UNAVAILABLE = frozenset({"08", "53", "57", "58"})
 POSTGRESQL_READ_ONLY = "25006"  # A standby, or a primary during a switchover.
 # These timeouts ensure that a disconnected or frozen client blocks other writers for only a few
@@ -195,7 +195,7 @@ class Database:
         except Exception as error:
             if connected and not (isinstance(error, sa.exc.DBAPIError) and is_unavailable(error)):
                 raise
-            log.warning("the database cannot be used: %r", getattr(error, "orig", error))
+            log.warning("the database is unavailable: %r", getattr(error, "orig", error))
             if self._clock.is_set:
                 now_us = self._clock.now_us()
                 self.outages.record(now_us, now_us)

@@ -1,90 +1,90 @@
 // Theme (applied before the first paint), local times, copy buttons, shortcuts and selections. Pages also work without JavaScript.
 const root = document.documentElement, themes = ["auto", "light", "dark"];
-const paint = (theme) => {
+const applyTheme = (theme) => {
   if (theme === "auto") delete root.dataset.theme; else root.dataset.theme = theme;
-  for (const one of document.querySelectorAll("[data-theme-switch]")) one.textContent = "Theme: " + theme;
+  for (const button of document.querySelectorAll("[data-theme-switch]")) button.textContent = "Theme: " + theme;
 };
 const storage = (kind) => { // storage may be missing or blocked by the browser
-  const nothing = { getItem: () => null, setItem() {}, removeItem() {} };
-  try { return window[kind] ?? nothing; } catch (error) { if (error.name === "SecurityError") return nothing; throw error; }
+  const nullStorage = { getItem: () => null, setItem() {}, removeItem() {} };
+  try { return window[kind] ?? nullStorage; } catch (error) { if (error.name === "SecurityError") return nullStorage; throw error; }
 };
-const kept = storage("localStorage");
-let theme = kept.getItem("theme") ?? "auto";
-paint(theme);
+const localStore = storage("localStorage");
+let theme = localStore.getItem("theme") ?? "auto";
+applyTheme(theme);
 
-const size = (count) => {
+const size = (bytes) => {
   const units = ["B", "KB", "MB", "GB", "TB", "PB"];
   let step = 0;
-  while (count >= 999.5 && step < 5) { count /= 1000; step += 1; }
-  return `${count.toFixed(!step || count >= 99.95 ? 0 : count >= 9.995 ? 1 : 2)} ${units[step]}`;
+  while (bytes >= 999.5 && step < 5) { bytes /= 1000; step += 1; }
+  return `${bytes.toFixed(!step || bytes >= 99.95 ? 0 : bytes >= 9.995 ? 1 : 2)} ${units[step]}`;
 };
-const count = (list) => {
-  const chosen = [...list.querySelectorAll("tbody [type=checkbox]:checked")];
-  const bytes = chosen.reduce((sum, one) => sum + Number(one.dataset.size || 0), 0);
-  list.querySelector(".bulk b").textContent = chosen.length ? `${chosen.length} selected` : "None selected";
+const updateSelection = (list) => {
+  const selected = [...list.querySelectorAll("tbody [type=checkbox]:checked")];
+  const bytes = selected.reduce((sum, checkbox) => sum + Number(checkbox.dataset.size || 0), 0);
+  list.querySelector(".bulk b").textContent = selected.length ? `${selected.length} selected` : "None selected";
   list.querySelector(".bulk output").textContent = bytes ? size(bytes) : "";
-  for (const one of list.querySelectorAll(".bulk button")) one.disabled = !chosen.length;
+  for (const button of list.querySelectorAll(".bulk button")) button.disabled = !selected.length;
 };
 const lists = () => document.querySelectorAll(".list:has(.bulk)"); // readers have no selection toolbar
 
 addEventListener("DOMContentLoaded", () => {
-  paint(theme);
-  for (const one of document.querySelectorAll("time")) {
-    one.title = one.textContent;
-    one.textContent = new Date(one.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+  applyTheme(theme);
+  for (const time of document.querySelectorAll("time")) {
+    time.title = time.textContent;
+    time.textContent = new Date(time.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
   }
-  for (const one of document.querySelectorAll(".needs-script")) one.hidden = false;
+  for (const element of document.querySelectorAll(".needs-script")) element.hidden = false;
 });
-const moment = (line) => { // the restore time selected on a volume's timeline, which ends now
-  const shown = line.form.querySelector("output"), back = Math.round((line.max - line.value) / 60);
-  const at = new Date(Date.parse(`${line.dataset.begin}Z`) + 1000 * line.value);
-  const ago = back < 1 ? "just now" : back < 120 ? `${back} min ago` : `${Math.round(back / 60)} h ago`;
-  shown.textContent = `${at.toLocaleString([], { dateStyle: "medium", timeStyle: "medium" })}, ${ago}`;
+const showRestoreTime = (slider) => { // the restore time selected on a volume's timeline, which ends now
+  const output = slider.form.querySelector("output"), minutesAgo = Math.round((slider.max - slider.value) / 60);
+  const restoreTime = new Date(Date.parse(`${slider.dataset.begin}Z`) + 1000 * slider.value);
+  const ago = minutesAgo < 1 ? "just now" : minutesAgo < 120 ? `${minutesAgo} min ago` : `${Math.round(minutesAgo / 60)} h ago`;
+  output.textContent = `${restoreTime.toLocaleString([], { dateStyle: "medium", timeStyle: "medium" })}, ${ago}`;
 };
-addEventListener("input", (event) => { if (event.target.matches("[data-begin]")) moment(event.target); });
-addEventListener("pageshow", () => document.querySelectorAll("[data-begin]").forEach(moment));
-addEventListener("pageshow", () => lists().forEach(count)); // back navigation preserves checked boxes
+addEventListener("input", (event) => { if (event.target.matches("[data-begin]")) showRestoreTime(event.target); });
+addEventListener("pageshow", () => document.querySelectorAll("[data-begin]").forEach(showRestoreTime));
+addEventListener("pageshow", () => lists().forEach(updateSelection)); // back navigation preserves checked boxes
 addEventListener("click", (event) => {
   if (event.target.closest("[data-theme-switch]")) {
     theme = themes[(themes.indexOf(theme) + 1) % 3];
-    kept.setItem("theme", theme);
-    paint(theme);
+    localStore.setItem("theme", theme);
+    applyTheme(theme);
   }
   const copy = event.target.closest("[data-copy]");
   if (copy) {
-    const shown = [...copy.closest(".cmd").querySelectorAll("pre")].find((one) => one.offsetParent);
-    const done = () => { copy.textContent = "Copied"; };
-    if (navigator.clipboard) navigator.clipboard.writeText(shown.textContent).then(done);
-    else { getSelection().selectAllChildren(shown); if (document.execCommand("copy")) done(); } // fallback for pages served over plain HTTP
+    const visibleBlock = [...copy.closest(".cmd").querySelectorAll("pre")].find((block) => block.offsetParent);
+    const showCopied = () => { copy.textContent = "Copied"; };
+    if (navigator.clipboard) navigator.clipboard.writeText(visibleBlock.textContent).then(showCopied);
+    else { getSelection().selectAllChildren(visibleBlock); if (document.execCommand("copy")) showCopied(); } // fallback for pages served over plain HTTP
   }
   if (event.target.matches("[data-clear]")) {
     const list = event.target.closest(".list");
-    for (const one of list.querySelectorAll("[type=checkbox]:checked")) one.checked = false;
-    count(list);
+    for (const checkbox of list.querySelectorAll("[type=checkbox]:checked")) checkbox.checked = false;
+    updateSelection(list);
   }
 });
 // Arrow keys change a closed select at every step, so navigate only on Enter, and reset on blur.
-let stepping = false;
+let isArrowKeyChange = false;
 addEventListener("keydown", (event) => {
-  stepping = !event.altKey && !["Enter", " "].includes(event.key);
+  isArrowKeyChange = !event.altKey && !["Enter", " "].includes(event.key);
   if (event.key === "Enter" && event.target.matches("[data-go]") && !event.target.selectedOptions[0].defaultSelected) event.target.form.requestSubmit();
 });
-for (const kind of ["keyup", "pointerdown"]) addEventListener(kind, () => { stepping = false; });
+for (const kind of ["keyup", "pointerdown"]) addEventListener(kind, () => { isArrowKeyChange = false; });
 addEventListener("focusout", (event) => { if (event.target.matches?.("[data-go]")) event.target.form.reset(); });
 addEventListener("change", (event) => {
-  if (event.target.matches("[data-go]") && !stepping) event.target.form.requestSubmit();
+  if (event.target.matches("[data-go]") && !isArrowKeyChange) event.target.form.requestSubmit();
   const list = event.target.closest(".list");
   if (!list || event.target.type !== "checkbox") return;
-  if (event.target.closest("thead")) for (const one of list.querySelectorAll("tbody [type=checkbox]")) one.checked = event.target.checked;
-  count(list);
+  if (event.target.closest("thead")) for (const checkbox of list.querySelectorAll("tbody [type=checkbox]")) checkbox.checked = event.target.checked;
+  updateSelection(list);
 });
-const shownIn = () => document.body.dataset.mark; // script requests identify the page's session, as forms do
+const sessionMark = () => document.body.dataset.mark; // script requests identify the page's session, as forms do
 // WebKit caches pages for back navigation despite no-store. Show them again only to the same session.
-addEventListener("pagehide", (event) => { if (event.persisted && shownIn()) document.body.hidden = true; });
+addEventListener("pagehide", (event) => { if (event.persisted && sessionMark()) document.body.hidden = true; });
 addEventListener("pageshow", async (event) => {
-  if (!event.persisted || !shownIn()) return;
-  const answer = await fetch(`${document.querySelector(".who").href}?shown_in=${shownIn()}`, { redirect: "manual" }).catch(() => null);
-  if (answer?.ok) document.body.hidden = false; else location.replace(document.querySelector(".brand").href);
+  if (!event.persisted || !sessionMark()) return;
+  const response = await fetch(`${document.querySelector(".who").href}?shown_in=${sessionMark()}`, { redirect: "manual" }).catch(() => null);
+  if (response?.ok) document.body.hidden = false; else location.replace(document.querySelector(".brand").href);
 });
 // Long operations run in steps, each with a progress page. A short delay lets the user stop them.
 addEventListener("DOMContentLoaded", () => {
@@ -93,42 +93,42 @@ addEventListener("DOMContentLoaded", () => {
   const timer = setTimeout(() => form.requestSubmit(), 200);
   addEventListener("beforeunload", () => clearTimeout(timer));
 });
-let went = -9999;
+let goKeyTime = -9999;
 addEventListener("keydown", (event) => {
   if (event.target.matches("input, textarea, select") || event.ctrlKey || event.metaKey || event.altKey) return;
   if (event.key === "/") { event.preventDefault(); document.querySelector(".find")?.focus(); }
   if (event.key === "?") document.getElementById("keys")?.togglePopover();
-  if (event.timeStamp - went < 3000) document.querySelector(`[data-key="${CSS.escape(event.key)}"]`)?.click();
-  went = event.key === "g" ? event.timeStamp : -9999;
+  if (event.timeStamp - goKeyTime < 3000) document.querySelector(`[data-key="${CSS.escape(event.key)}"]`)?.click();
+  goKeyTime = event.key === "g" ? event.timeStamp : -9999;
 });
 // Hovering over a disk highlights its partitions.
-const light = (event) => {
+const highlightDisk = (event) => {
   const name = event.target.closest?.("tr[data-dev]")?.dataset.dev;
-  for (const one of document.querySelectorAll(".ring [data-dev]")) one.classList.toggle("on", one.dataset.dev === name);
+  for (const stroke of document.querySelectorAll(".ring [data-dev]")) stroke.classList.toggle("on", stroke.dataset.dev === name);
 };
-addEventListener("pointerover", light);
+addEventListener("pointerover", highlightDisk);
 // Refresh live sections while the page is visible and no field in them is being edited.
-const follow = async () => {
-  const shown = document.querySelector("[data-live]");
-  if (!shown || document.hidden || shown.contains(document.activeElement)) return;
-  const answer = await fetch(location.href).catch(() => null);
-  if (!answer?.ok) return;
-  if (answer.redirected) { location.reload(); return; } // the session has ended
-  const found = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("live");
-  if (found && !shown.contains(document.activeElement)) shown.replaceWith(found);
+const refreshLiveSection = async () => {
+  const section = document.querySelector("[data-live]");
+  if (!section || document.hidden || section.contains(document.activeElement)) return;
+  const response = await fetch(location.href).catch(() => null);
+  if (!response?.ok) return;
+  if (response.redirected) { location.reload(); return; } // the session has ended
+  const updatedSection = new DOMParser().parseFromString(await response.text(), "text/html").getElementById("live");
+  if (updatedSection && !section.contains(document.activeElement)) section.replaceWith(updatedSection);
 };
-addEventListener("DOMContentLoaded", () => setInterval(follow, 2000));
+addEventListener("DOMContentLoaded", () => setInterval(refreshLiveSection, 2000));
 // Reload a page with an operation in progress, unless the user is editing, selecting or navigating away.
-const changed = (one) => (one.options ? one.selectedIndex !== Math.max(0, [...one.options].findIndex((option) => option.defaultSelected))
-  : one.type === "checkbox" ? one.checked !== one.defaultChecked : one.value !== one.defaultValue);
-const touched = new Set();
-addEventListener("input", (event) => touched.add(event.target));
+const isModified = (field) => (field.options ? field.selectedIndex !== Math.max(0, [...field.options].findIndex((option) => option.defaultSelected))
+  : field.type === "checkbox" ? field.checked !== field.defaultChecked : field.value !== field.defaultValue);
+const editedFields = new Set();
+addEventListener("input", (event) => editedFields.add(event.target));
 addEventListener("DOMContentLoaded", () => {
   const seconds = document.querySelector("meta[name=again]")?.content;
   if (!seconds) return;
   const timer = setInterval(() => {
-    const writes = document.activeElement.matches("input:not([type=checkbox], [type=radio]), textarea, select");
-    if (!writes && ![...touched].some(changed) && getSelection().isCollapsed) location.reload();
+    const isEditing = document.activeElement.matches("input:not([type=checkbox], [type=radio]), textarea, select");
+    if (!isEditing && ![...editedFields].some(isModified) && getSelection().isCollapsed) location.reload();
   }, 1000 * seconds);
   addEventListener("beforeunload", () => clearInterval(timer));
 });

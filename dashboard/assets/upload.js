@@ -1,66 +1,66 @@
 // Uploads on the bucket page: dropped or selected files, in parallel, with multipart upload for large files.
 // An interrupted upload resumes when the same file is selected again. Data goes directly to the object store.
-const drop = document.getElementById("drop"), tray = document.getElementById("tray"), work = document.getElementById("work");
-const waiting = tray.querySelector("[role=alert]"), unreached = document.getElementById("unreached"), ofTab = storage("sessionStorage");
-const { place } = drop.dataset, prefix = decodeURIComponent(drop.dataset.prefix);
-const AT_ONCE = 4, TRIES = 6, ROWS = 100, PART = 16 * 2 ** 20, PARTS = 1000;
+const drop = document.getElementById("drop"), tray = document.getElementById("tray"), taskStatus = document.getElementById("work");
+const sessionNotice = tray.querySelector("[role=alert]"), unreachableNotice = document.getElementById("unreached"), sessionStore = storage("sessionStorage");
+const { place: bucketUrl } = drop.dataset, prefix = decodeURIComponent(drop.dataset.prefix);
+const CONCURRENCY = 4, ATTEMPTS_MAX = 6, ROWS_MAX = 100, PART_BYTES = 16 * 2 ** 20, PARTS_MAX = 1000;
 const SVG = "http://www.w3.org/2000/svg";
-const files = [], going = new Set();
-let workers = 0, stopped = false, done = 0, failed = 0, known = 0, sent = 0, wanted = 0, told = 0;
+const files = [], activeRequests = new Set();
+let workers = 0, stopped = false, done = 0, failed = 0, fileCount = 0, sentBytes = 0, totalBytes = 0, lastSummaryTime = 0;
 
 const pause = (seconds) => new Promise((resolve) => { setTimeout(resolve, seconds * 1000); });
-const start = (file, count) => file.slice(0, count).arrayBuffer().catch(() => { throw new Error("the file has changed or cannot be read"); });
+const readHead = (file, count) => file.slice(0, count).arrayBuffer().catch(() => { throw new Error("the file has changed or cannot be read"); });
 
 // -- requests: signed on demand, or in advance and again if the signature is rejected
 
-let asked = [];
+let signQueue = [];
 const sign = (method, name, query = {}) => new Promise((resolve, reject) => {
-  asked.push({ method, name, query, resolve, reject });
-  if (asked.length === 1) setTimeout(flush, 5);
+  signQueue.push({ method, name, query, resolve, reject });
+  if (signQueue.length === 1) setTimeout(flush, 5);
 });
 const flush = async () => {
-  const batch = asked.splice(0, 100);
-  if (asked.length) setTimeout(flush, 0);
+  const batch = signQueue.splice(0, 100);
+  if (signQueue.length) setTimeout(flush, 0);
   try {
     const body = JSON.stringify(batch.map(({ method, name, query }) => ({ method, name, query })));
-    let answer;
+    let response;
     for (;;) { // wait while the session has ended or belongs to another user or project
-      answer = await fetch(`${place}/sign?shown_in=${shownIn()}`, { method: "POST", headers: { "Content-Type": "application/json" }, body });
-      waiting.hidden = stopped || ![401, 409].includes(answer.status);
-      if (waiting.hidden) break;
+      response = await fetch(`${bucketUrl}/sign?shown_in=${sessionMark()}`, { method: "POST", headers: { "Content-Type": "application/json" }, body });
+      sessionNotice.hidden = stopped || ![401, 409].includes(response.status);
+      if (sessionNotice.hidden) break;
       await pause(2);
     }
-    if (!answer.ok) throw new Error(`the console returned ${answer.status}`);
-    const urls = await answer.json();
-    batch.forEach((one, index) => one.resolve(urls[index]));
-  } catch (error) { for (const one of batch) one.reject(error); }
+    if (!response.ok) throw new Error(`the console returned ${response.status}`);
+    const urls = await response.json();
+    batch.forEach((pending, index) => pending.resolve(urls[index]));
+  } catch (error) { for (const pending of batch) pending.reject(error); }
 };
-const once = (url, method, body, type, moved) => new Promise((resolve, reject) => {
+const sendRequest = (url, method, body, type, onProgress) => new Promise((resolve, reject) => {
   if (stopped && method !== "DELETE") throw new Error("cancelled"); // cancelled while waiting for a signature or a retry
   const request = new XMLHttpRequest();
-  going.add(request);
+  activeRequests.add(request);
   request.open(method, url);
   if (type) request.setRequestHeader("Content-Type", type);
-  if (moved) request.upload.onprogress = (event) => moved(event.loaded);
+  if (onProgress) request.upload.onprogress = (event) => onProgress(event.loaded);
   request.onloadend = () => {
-    going.delete(request);
-    if (request.status) unreached.hidden = true;
+    activeRequests.delete(request);
+    if (request.status) unreachableNotice.hidden = true;
     if (request.status >= 200 && request.status < 300) resolve(request);
     else reject(Object.assign(new Error((request.responseText && request.responseXML?.querySelector("Message")?.textContent) || "the object store cannot be reached"), { status: request.status }));
   };
   request.send(body);
 });
-const ask = async (method, name, query, { body = null, type = "", moved, url = "" } = {}) => {
-  for (let tried = 1; ; tried += 1) {
-    try { return await once(url || await sign(method, name, query), method, body, type, moved); } catch (error) {
-      moved?.(0);
-      if (url && error.status === 403) return ask(method, name, query, { body, type, moved });
+const requestWithRetries = async (method, name, query, { body = null, type = "", onProgress, url = "" } = {}) => {
+  for (let attempt = 1; ; attempt += 1) {
+    try { return await sendRequest(url || await sign(method, name, query), method, body, type, onProgress); } catch (error) {
+      onProgress?.(0);
+      if (url && error.status === 403) return requestWithRetries(method, name, query, { body, type, onProgress });
       if (error.status === 0 && !stopped) { // browsers do not report the cause
-        if (body instanceof Blob) await start(body, 1);
-        unreached.hidden = false;
+        if (body instanceof Blob) await readHead(body, 1);
+        unreachableNotice.hidden = false;
       }
-      if (stopped || tried === TRIES || (error.status >= 400 && error.status < 500 && error.status !== 408)) throw error;
-      await pause(Math.min(30, 2 ** tried));
+      if (stopped || attempt === ATTEMPTS_MAX || (error.status >= 400 && error.status < 500 && error.status !== 408)) throw error;
+      await pause(Math.min(30, 2 ** attempt));
     }
   }
 };
@@ -68,132 +68,132 @@ const ask = async (method, name, query, { body = null, type = "", moved, url = "
 // -- one file
 
 // The tab records each uploaded file and its ETag until the whole batch is complete.
-const memoryOf = ({ file, name }) => `upload ${place} ${name} ${file.size} ${file.lastModified}`;
-const remember = (one, tag) => {
-  try { ofTab.setItem(memoryOf(one), tag); } catch (error) { if (error.name !== "QuotaExceededError") throw error; } // unrecorded files are uploaded again
+const storageKey = ({ file, name }) => `upload ${bucketUrl} ${name} ${file.size} ${file.lastModified}`;
+const recordUpload = (upload, tag) => {
+  try { sessionStore.setItem(storageKey(upload), tag); } catch (error) { if (error.name !== "QuotaExceededError") throw error; } // unrecorded files are uploaded again
 };
-const isThere = async (one) => {
-  const tag = ofTab.getItem(memoryOf(one));
+const isUploaded = async (upload) => {
+  const tag = sessionStore.getItem(storageKey(upload));
   if (!tag) return false;
-  const answer = await ask("HEAD", one.name, {}).catch((error) => { if (!error.status) throw error; });
-  return answer?.getResponseHeader("ETag") === tag;
+  const response = await requestWithRetries("HEAD", upload.name, {}).catch((error) => { if (!error.status) throw error; });
+  return response?.getResponseHeader("ETag") === tag;
 };
-const ahead = async (one) => { // small files are signed in batches of 100, at most ten minutes in advance
-  if (!(performance.now() < one.until)) for (const next of [one, ...files.slice(0, 99)]) {
-    if (next.file.size > PART || performance.now() < next.until) continue;
+const presignedUrl = async (upload) => { // small files are signed in batches of 100, at most ten minutes in advance
+  if (!(performance.now() < upload.until)) for (const next of [upload, ...files.slice(0, 99)]) {
+    if (next.file.size > PART_BYTES || performance.now() < next.until) continue;
     next.url = sign("PUT", next.name).catch(() => "");
     next.until = performance.now() + 600000;
   }
-  return one.url;
+  return upload.url;
 };
-const typeOf = async (file) => { // without a UTF-8 charset, browsers display linked text in the wrong encoding
+const contentType = async (file) => { // without a UTF-8 charset, browsers display linked text in the wrong encoding
   if (!file.type.startsWith("text/")) return file.type || "application/octet-stream";
-  const text = new TextDecoder("utf-8").decode(await start(file, 65536), { stream: true });
+  const text = new TextDecoder("utf-8").decode(await readHead(file, 65536), { stream: true });
   return /[^\0-\x7f]/.test(text) && !text.includes("\ufffd") ? `${file.type}; charset=utf-8` : file.type;
 };
-const store = async (one, moved) => {
-  if (one.error) throw new Error(`the file cannot be read (${one.error.name})`);
-  const { file, name } = one, type = await typeOf(file);
-  if (await isThere(one)) { moved(file.size); return; }
-  if (file.size <= PART) { remember(one, (await ask("PUT", name, {}, { body: file, type, moved, url: await ahead(one) })).getResponseHeader("ETag")); return; }
-  const step = Math.max(PART, Math.ceil(file.size / PARTS));
-  const memory = memoryOf(one);
-  let id = kept.getItem(memory);
-  const there = new Map();
+const uploadFile = async (upload, onProgress) => {
+  if (upload.error) throw new Error(`the file cannot be read (${upload.error.name})`);
+  const { file, name } = upload, type = await contentType(file);
+  if (await isUploaded(upload)) { onProgress(file.size); return; }
+  if (file.size <= PART_BYTES) { recordUpload(upload, (await requestWithRetries("PUT", name, {}, { body: file, type, onProgress, url: await presignedUrl(upload) })).getResponseHeader("ETag")); return; }
+  const partSize = Math.max(PART_BYTES, Math.ceil(file.size / PARTS_MAX));
+  const resumeKey = storageKey(upload);
+  let id = localStore.getItem(resumeKey);
+  const partEtags = new Map();
   if (id) {
     try {
-      const listed = await ask("GET", name, { uploadId: id });
-      for (const one of listed.responseXML.querySelectorAll("Part")) there.set(Number(one.querySelector("PartNumber").textContent), one.querySelector("ETag").textContent);
+      const listed = await requestWithRetries("GET", name, { uploadId: id });
+      for (const part of listed.responseXML.querySelectorAll("Part")) partEtags.set(Number(part.querySelector("PartNumber").textContent), part.querySelector("ETag").textContent);
     } catch (error) { if (error.status !== 404) throw error; id = null; }
   }
   if (!id) {
-    id = (await ask("POST", name, { uploads: "" }, { type })).responseXML.querySelector("UploadId").textContent;
-    kept.setItem(memory, id);
+    id = (await requestWithRetries("POST", name, { uploads: "" }, { type })).responseXML.querySelector("UploadId").textContent;
+    localStore.setItem(resumeKey, id);
   }
-  const numbers = Array.from({ length: Math.ceil(file.size / step) }, (_, index) => index + 1);
-  const bytes = new Map(numbers.map((number) => [number, there.has(number) ? Math.min(step, file.size - (number - 1) * step) : 0]));
-  const tell = () => moved([...bytes.values()].reduce((sum, one) => sum + one, 0));
-  tell();
-  const left = numbers.filter((number) => !there.has(number));
+  const numbers = Array.from({ length: Math.ceil(file.size / partSize) }, (_, index) => index + 1);
+  const bytes = new Map(numbers.map((number) => [number, partEtags.has(number) ? Math.min(partSize, file.size - (number - 1) * partSize) : 0]));
+  const reportProgress = () => onProgress([...bytes.values()].reduce((total, count) => total + count, 0));
+  reportProgress();
+  const remainingParts = numbers.filter((number) => !partEtags.has(number));
   // Sign all remaining requests now, so that the upload survives the end of the session.
-  const early = (method, query) => sign(method, name, { ...query, uploadId: id }).catch(() => "");
-  const urls = new Map(left.map((number) => [number, early("PUT", { partNumber: String(number) })])), toEnd = early("POST"), toCancel = early("DELETE");
-  const next = async () => {
-    while (left.length && !stopped) {
-      const number = left.shift();
-      const body = file.slice((number - 1) * step, number * step);
-      const answer = await ask("PUT", name, { partNumber: String(number), uploadId: id }, { body, url: await urls.get(number), moved: (count) => { bytes.set(number, count); tell(); } })
-        .catch((error) => { left.length = 0; throw error; });
-      there.set(number, answer.getResponseHeader("ETag"));
+  const signInAdvance = (method, query) => sign(method, name, { ...query, uploadId: id }).catch(() => "");
+  const urls = new Map(remainingParts.map((number) => [number, signInAdvance("PUT", { partNumber: String(number) })])), completeUrl = signInAdvance("POST"), abortUrl = signInAdvance("DELETE");
+  const uploadParts = async () => {
+    while (remainingParts.length && !stopped) {
+      const number = remainingParts.shift();
+      const body = file.slice((number - 1) * partSize, number * partSize);
+      const response = await requestWithRetries("PUT", name, { partNumber: String(number), uploadId: id }, { body, url: await urls.get(number), onProgress: (count) => { bytes.set(number, count); reportProgress(); } })
+        .catch((error) => { remainingParts.length = 0; throw error; });
+      partEtags.set(number, response.getResponseHeader("ETag"));
     }
   };
-  const ends = await Promise.allSettled(Array.from({ length: AT_ONCE }, next));
-  if (stopped) { await ask("DELETE", name, { uploadId: id }, { url: await toCancel }); kept.removeItem(memory); throw new Error("cancelled"); }
-  for (const end of ends) if (end.status === "rejected") throw end.reason;
-  const parts = numbers.map((number) => `<Part><PartNumber>${number}</PartNumber><ETag>${there.get(number)}</ETag></Part>`).join("");
-  const answer = await ask("POST", name, { uploadId: id }, { body: `<CompleteMultipartUpload>${parts}</CompleteMultipartUpload>`, type: "application/xml", url: await toEnd });
-  if (!answer.responseXML?.querySelector("CompleteMultipartUploadResult")) throw new Error("the object store did not complete the upload");
-  kept.removeItem(memory);
-  remember(one, answer.responseXML.querySelector("ETag").textContent);
+  const results = await Promise.allSettled(Array.from({ length: CONCURRENCY }, uploadParts));
+  if (stopped) { await requestWithRetries("DELETE", name, { uploadId: id }, { url: await abortUrl }); localStore.removeItem(resumeKey); throw new Error("cancelled"); }
+  for (const result of results) if (result.status === "rejected") throw result.reason;
+  const parts = numbers.map((number) => `<Part><PartNumber>${number}</PartNumber><ETag>${partEtags.get(number)}</ETag></Part>`).join("");
+  const response = await requestWithRetries("POST", name, { uploadId: id }, { body: `<CompleteMultipartUpload>${parts}</CompleteMultipartUpload>`, type: "application/xml", url: await completeUrl });
+  if (!response.responseXML?.querySelector("CompleteMultipartUploadResult")) throw new Error("the object store did not complete the upload");
+  localStore.removeItem(resumeKey);
+  recordUpload(upload, response.responseXML.querySelector("ETag").textContent);
 };
 
 // -- the tray: at most a hundred rows, sums for the rest
 
-const row = (name) => {
+const addRow = (name) => {
   const body = tray.querySelector("tbody");
-  while (body.rows.length >= ROWS) (body.querySelector("tr.over:not(:has(.bad))") ?? body.querySelector("tr.over") ?? body.rows[0]).remove();
+  while (body.rows.length >= ROWS_MAX) (body.querySelector("tr.over:not(:has(.bad))") ?? body.querySelector("tr.over") ?? body.rows[0]).remove();
   const line = body.insertRow(), first = line.insertCell(), note = line.insertCell();
   const bar = document.createElementNS(SVG, "svg"), fill = document.createElementNS(SVG, "rect");
   bar.setAttribute("viewBox", "0 0 100 6"); bar.setAttribute("preserveAspectRatio", "none"); bar.classList.add("bar");
   fill.setAttribute("height", "6"); fill.setAttribute("width", "0"); fill.classList.add("new");
   bar.append(fill); first.className = "grow"; first.title = name; first.append(name, bar); note.className = "n soft";
   return {
-    share(part) { fill.setAttribute("width", String(100 * part)); note.textContent = `${Math.floor(100 * part)} %`; },
+    share(fraction) { fill.setAttribute("width", String(100 * fraction)); note.textContent = `${Math.floor(100 * fraction)} %`; },
     end(text, bad) { bar.remove(); note.textContent = text; line.className = "over"; if (bad) { note.className = "n bad"; note.title = text; } },
   };
 };
-const sum = () => {
-  told = performance.now();
-  const text = known ? `${done.toLocaleString()} of ${known.toLocaleString()} stored${failed ? `, ${failed} failed` : ""}` : "";
-  tray.querySelector("header span").textContent = `${text}, ${size(sent)} of ${size(wanted)}`;
-  work.textContent = workers ? `Uploading: ${text}` : text;
+const showSummary = () => {
+  lastSummaryTime = performance.now();
+  const text = fileCount ? `${done.toLocaleString()} of ${fileCount.toLocaleString()} stored${failed ? `, ${failed} failed` : ""}` : "";
+  tray.querySelector("header span").textContent = `${text}, ${size(sentBytes)} of ${size(totalBytes)}`;
+  taskStatus.textContent = workers ? `Uploading: ${text}` : text;
 };
-const run = async () => {
+const runWorker = async () => {
   workers += 1;
   while (files.length && !stopped) {
-    const one = files.shift(), { file, name } = one, shown = row(name.slice(prefix.length));
-    let before = 0;
-    const moved = (count) => { sent += count - before; before = count; shown.share(file.size ? count / file.size : 1); if (performance.now() - told > 300) sum(); };
-    try { await store(one, moved); done += 1; shown.end("stored"); } catch (error) { failed += 1; shown.end(stopped ? "cancelled" : error.message, !stopped); }
-    sum();
+    const upload = files.shift(), { file, name } = upload, progressRow = addRow(name.slice(prefix.length));
+    let previousBytes = 0;
+    const onProgress = (count) => { sentBytes += count - previousBytes; previousBytes = count; progressRow.share(file.size ? count / file.size : 1); if (performance.now() - lastSummaryTime > 300) showSummary(); };
+    try { await uploadFile(upload, onProgress); done += 1; progressRow.end("stored"); } catch (error) { failed += 1; progressRow.end(stopped ? "cancelled" : error.message, !stopped); }
+    showSummary();
   }
   workers -= 1;
-  sum();
+  showSummary();
   if (workers || failed || stopped) return;
-  for (const key of Object.keys(ofTab)) if (key.startsWith(`upload ${place} `)) ofTab.removeItem(key);
-  ofTab.setItem("uploaded", work.textContent); // shown after the page reloads
+  for (const key of Object.keys(sessionStore)) if (key.startsWith(`upload ${bucketUrl} `)) sessionStore.removeItem(key);
+  sessionStore.setItem("uploaded", taskStatus.textContent); // shown after the page reloads
   location.reload();
 };
-const add = (chosen) => {
-  if (!chosen.length) { if (!workers) work.textContent = "The selection contains no files."; return; }
+const add = (uploads) => {
+  if (!uploads.length) { if (!workers) taskStatus.textContent = "The selection contains no files."; return; }
   stopped = false;
   tray.hidden = false;
-  for (const one of chosen) { files.push(one); wanted += one.file.size; } // spreading could exceed the argument limit
-  known += chosen.length;
-  for (let free = Math.min(AT_ONCE - workers, files.length); free > 0; free -= 1) run();
-  sum();
+  for (const upload of uploads) { files.push(upload); totalBytes += upload.file.size; } // spreading could exceed the argument limit
+  fileCount += uploads.length;
+  for (let free = Math.min(CONCURRENCY - workers, files.length); free > 0; free -= 1) runWorker();
+  showSummary();
 };
 
 // -- file sources
 
-const below = async (entry, path) => { // an unreadable entry fails on its own and does not block other files
+const collectFiles = async (entry, path) => { // an unreadable entry fails on its own and does not block other files
   const name = path + entry.name, found = [];
   try {
     if (entry.isFile) return [{ file: await new Promise((resolve, reject) => { entry.file(resolve, reject); }), name }];
     for (const reader = entry.createReader(); ;) {
-      const some = await new Promise((resolve, reject) => { reader.readEntries(resolve, reject); });
-      if (!some.length) return found;
-      for (const one of some) for (const file of await below(one, `${name}/`)) found.push(file);
+      const children = await new Promise((resolve, reject) => { reader.readEntries(resolve, reject); });
+      if (!children.length) return found;
+      for (const child of children) for (const file of await collectFiles(child, `${name}/`)) found.push(file);
     }
   } catch (error) { return [...found, { file: new Blob(), name, error }]; }
 };
@@ -201,21 +201,21 @@ drop.addEventListener("change", (event) => {
   add([...event.target.files].map((file) => ({ file, name: prefix + (file.webkitRelativePath || file.name) })));
   event.target.value = "";
 });
-let over = 0;
-addEventListener("dragenter", () => { over += 1; document.body.classList.add("dropping"); });
-addEventListener("dragleave", () => { over -= 1; if (!over) document.body.classList.remove("dropping"); });
+let dragDepth = 0;
+addEventListener("dragenter", () => { dragDepth += 1; document.body.classList.add("dropping"); });
+addEventListener("dragleave", () => { dragDepth -= 1; if (!dragDepth) document.body.classList.remove("dropping"); });
 addEventListener("dragover", (event) => event.preventDefault());
 addEventListener("drop", async (event) => {
   event.preventDefault();
-  over = 0;
+  dragDepth = 0;
   document.body.classList.remove("dropping");
-  const entries = [...event.dataTransfer.items].map((one) => one.webkitGetAsEntry()).filter(Boolean);
-  for (const entry of entries) add(await below(entry, prefix));
+  const entries = [...event.dataTransfer.items].map((item) => item.webkitGetAsEntry()).filter(Boolean);
+  for (const entry of entries) add(await collectFiles(entry, prefix));
 });
-work.textContent = ofTab.getItem("uploaded") ?? "";
-ofTab.removeItem("uploaded");
-tray.querySelector("[data-stop]").addEventListener("click", () => { stopped = true; for (const one of files.splice(0)) { known -= 1; wanted -= one.file.size; } for (const one of going) one.abort(); sum(); });
+taskStatus.textContent = sessionStore.getItem("uploaded") ?? "";
+sessionStore.removeItem("uploaded");
+tray.querySelector("[data-stop]").addEventListener("click", () => { stopped = true; for (const upload of files.splice(0)) { fileCount -= 1; totalBytes -= upload.file.size; } for (const request of activeRequests) request.abort(); showSummary(); });
 // Navigation aborts uploads, so links open in a new tab during an upload. So do downloads, because Firefox aborts requests on those too.
-const ways = document.querySelectorAll("a:not([target], [href^='#']), form[role=search]");
-for (const way of ways) way.addEventListener(way.href ? "click" : "submit", () => { way.target = workers ? "_blank" : ""; });
+const navigations = document.querySelectorAll("a:not([target], [href^='#']), form[role=search]");
+for (const navigation of navigations) navigation.addEventListener(navigation.href ? "click" : "submit", () => { navigation.target = workers ? "_blank" : ""; });
 addEventListener("beforeunload", (event) => { if (workers) event.preventDefault(); });

@@ -219,7 +219,7 @@ class MetadefTags(Definitions):
         body = validated_body(call, CHECK_TAGS)
         names = [tag["name"] for tag in body["tags"]]
         if len(set(names)) != len(names):
-            raise bad_request("A tag is given twice.")
+            raise bad_request("The request contains duplicate tags.")
         append = (call.request.header("x-openstack-append") or "").lower() in {"true", "1", "yes"}
         async with self._database.write() as db:
             namespace = await get_authorized_namespace(call, db)

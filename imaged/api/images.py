@@ -49,7 +49,10 @@ class Images:
         call.allow(None, {"project_id": call.identity.project_id})
         list_query = listing.parse_list_query(call.query)
         page, shared = await images.list_visible(
-            self._database, call.identity, list_query, everything=access.can_see_all_projects(call)
+            self._database,
+            call.identity,
+            list_query,
+            all_projects=access.can_see_all_projects(call),
         )
         visible_images = [
             self._render(call, row)
@@ -131,7 +134,8 @@ class Images:
                 return
             if image.row["status"] != status:
                 raise bad_request(
-                    f"Image status transition from {image.row['status']} to {new_status} is not allowed"
+                    f"Image status transition from {image.row['status']} to {new_status} "
+                    "is not allowed"
                 )
             await images.transition(db, image.row, new_status, self._service.now_us())
 

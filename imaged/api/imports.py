@@ -168,7 +168,7 @@ class Imports:
             info = await self._service.volumes.describe(source.volume_id, of=BLOCK_STORAGE)
             if source.snapshot_id in {snapshot.id for snapshot in info.snapshots}:
                 return
-        raise bad_request("There is no such frozen volume.")
+        raise bad_request("The volume snapshot in the location does not exist.")
 
     async def boot_form(self, call: ApiRequest) -> dict[str, Any]:
         """Request the image's boot form, and return its state and the locations.
@@ -180,7 +180,7 @@ class Imports:
             row = image.row
             if row["status"] != states.ACTIVE:
                 raise conflict("The image is not active.")
-            state = locations.boot_form_state(row, again=True)
+            state = locations.boot_form_state(row, retry_failed=True)
             if state == states.REQUESTED:
                 await locations.request_boot_form(db, self._service, row)
         return {
@@ -224,8 +224,8 @@ def _check_importable(row: Row, method: str) -> None:
         raise conflict("Image with status active cannot be target for import")
     if status != REQUIRED_STATUS[method]:
         raise conflict(
-            f"Image needs to be in '{REQUIRED_STATUS[method]}' state to use '{method}' method, and is in "
-            f"'{status}'"
+            f"Image needs to be in '{REQUIRED_STATUS[method]}' state to use '{method}' method, "
+            f"and is in '{status}'"
         )
     for name in ("container_format", "disk_format"):
         if not row[name]:
@@ -273,7 +273,7 @@ def _parse_validation_hash(body: dict[str, Any]) -> str | None:
         "os_hash_algo",
         "os_hash_value",
     }:
-        raise bad_request("validation_data holds os_hash_algo and os_hash_value")
+        raise bad_request("validation_data must contain exactly os_hash_algo and os_hash_value")
     value = validation_data["os_hash_value"]
     if validation_data["os_hash_algo"] != HASH_ALGORITHM or not isinstance(value, str):
         raise bad_request(f"The hash algorithm must be {HASH_ALGORITHM}.")

@@ -109,7 +109,7 @@ class Tasks:
         if not isinstance(task_input["image_properties"], dict):
             raise bad_request("'image_properties' must be an object")
         if task_input["import_from_format"] not in DISK_FORMATS:
-            raise bad_request("'import_from_format' is no disk format")
+            raise bad_request("'import_from_format' is not a valid disk format")
         split_attributes(dict(task_input["image_properties"]))
         settings, url = self._service.settings, str(task_input["import_from"])
         try:

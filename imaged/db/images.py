@@ -75,20 +75,20 @@ async def get(db: Connection, image_id: str) -> Row | None:
 
 
 async def find(
-    db: Connection, identity: Identity, image_id: str, *, everything: bool
+    db: Connection, identity: Identity, image_id: str, *, all_projects: bool
 ) -> VisibleImage:
     """Return an image that is visible to the caller, or raise Fault 404."""
     row = await get(db, image_id)
     if row is None:
         raise image_not_found(image_id)
     shared = await membership(db, image_id, identity.project_id) is not None
-    if not visibility.is_visible(row, identity, member=shared, everything=everything):
+    if not visibility.is_visible(row, identity, member=shared, all_projects=all_projects):
         raise image_not_found(image_id)
     return VisibleImage(row, shared)
 
 
 async def find_by_name(
-    db: Connection, identity: Identity, name: str, *, everything: bool
+    db: Connection, identity: Identity, name: str, *, all_projects: bool
 ) -> list[VisibleImage]:
     """Return up to two images with this name from the caller's default listing."""
     project_id = identity.project_id
@@ -97,7 +97,7 @@ async def find_by_name(
     )
     is_owner = (TABLE.c.owner == project_id) if project_id else sa.false()
     owned_or_shared = is_owner | ((TABLE.c.visibility == "shared") & TABLE.c.id.in_(shared))
-    others = TABLE.c.visibility != "community" if everything else TABLE.c.visibility == "public"
+    others = TABLE.c.visibility != "community" if all_projects else TABLE.c.visibility == "public"
     statement = sa.select(TABLE).where(
         TABLE.c.name == name,
         TABLE.c.status != states.DELETED,
@@ -122,7 +122,7 @@ async def membership(db: Connection, image_id: str, project_id: str) -> Row | No
 
 
 async def list_visible(
-    database: Database, identity: Identity, query: ListQuery, *, everything: bool
+    database: Database, identity: Identity, query: ListQuery, *, all_projects: bool
 ) -> tuple[Page, set[str]]:
     """Return a page of visible images and the IDs of those shared with the project.
 
@@ -146,7 +146,7 @@ async def list_visible(
         statement = statement.where(TABLE.c.owner == query.owner)
     if query.visibility not in {None, "all"}:
         statement = statement.where(TABLE.c.visibility == query.visibility)
-    if not everything:
+    if not all_projects:
         # Do not even read other tenants' images or sharing offers unless the query requests them.
         others = ("public",) if query.visibility is None else ("public", "community")
         statement = statement.where(
@@ -158,7 +158,7 @@ async def list_visible(
         {name: row[name] for name in listing.SORT_KEYS.values()}
         async for row in _iterate_in_batches(database, statement)
         if listing.is_listed(
-            row, query, project_id=project_id, admin=everything, status=shared.get(row["id"])
+            row, query, project_id=project_id, admin=all_projects, status=shared.get(row["id"])
         )
     ]
     page = listing.paginate(image_rows, query.order, limit=query.limit, marker=query.marker)

@@ -14,13 +14,13 @@ from core.auth.identity import Identity
 Row = dict[str, Any]
 
 
-def is_visible(row: Row, identity: Identity, *, member: bool, everything: bool) -> bool:
+def is_visible(row: Row, identity: Identity, *, member: bool, all_projects: bool) -> bool:
     """Return True if the image is visible to the caller.
 
-    `member` means that it is shared with the caller's project. `everything` means that the caller
+    `member` means that it is shared with the caller's project. `all_projects` means that the caller
     is an administrator or a service.
     """
-    if everything or row["owner"] is None:
+    if all_projects or row["owner"] is None:
         return True
     if row["visibility"] in {"public", "community"}:
         return True

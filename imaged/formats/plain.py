@@ -45,7 +45,7 @@ def detect_luks(head: bytes, size: int) -> Finding | None:
     if not head.startswith(LUKS_MAGIC):
         return None
     version = read_uint(head, 6, 2)
-    problems = () if version in {1, 2} else (f"LUKS version {version} is not known",)
+    problems = () if version in {1, 2} else (f"LUKS version {version} is not supported",)
     return Finding("luks", size, problems)
 
 

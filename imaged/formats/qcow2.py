@@ -24,7 +24,7 @@ def parse(head: bytes) -> Parser:
     problems: list[str] = []
     version, cluster_bits = read_uint(head, 4, 4), read_uint(head, 20, 4)
     if version not in {2, 3}:
-        problems.append(f"qcow2 version {version} is not known")
+        problems.append(f"qcow2 version {version} is not supported")
     if read_uint(head, 8, 8) or read_uint(head, 16, 4):
         problems.append("it has a backing file")
     if cluster_bits not in CLUSTER_BITS:
@@ -57,6 +57,6 @@ def _extension_problems(area: bytes) -> list[str]:
         if kind == END:
             return []
         if kind == DATA_FILE_NAME:
-            return ["it names an external data file"]
+            return ["it references an external data file"]
         offset += 8 + (length + 7) // 8 * 8
     return ["it has too many header extensions"]

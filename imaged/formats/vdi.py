@@ -17,7 +17,7 @@ def parse(head: bytes) -> Finding:
     """Parse a VDI file, whose `head` has MAGIC at MAGIC_OFFSET."""
     problems: list[str] = []
     if read_uint(head, 68, 4, little=True) != VERSION:
-        problems.append("its version is not known")
+        problems.append("its version is not supported")
     if read_uint(head, 76, 4, little=True) not in {DYNAMIC, STATIC}:
         problems.append("it is an undo or differencing image")
     if any(head[424:456]):

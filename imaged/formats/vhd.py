@@ -28,13 +28,13 @@ def parse(footer: bytes) -> Parser:
     if kind == DIFFERENCING:
         problems.append("it is a differencing disk, which has a parent")
     elif kind not in {FIXED, DYNAMIC}:
-        problems.append(f"VHD type {kind} is not known")
+        problems.append(f"VHD type {kind} is not supported")
     if kind == DYNAMIC:
         header = yield ReadRequest(read_uint(footer, 16, 8) & (1 << 62) - 1, DYNAMIC_BYTES)
         if not header.startswith(DYNAMIC_COOKIE):
             problems.append("its dynamic header is missing")
         elif any(header[576 : 576 + 24 * 8]):
-            problems.append("it names a parent")
+            problems.append("it references a parent disk")
     else:
         yield ReadRequest(0, SECTOR)
     return Finding("vhd", virtual_size, tuple(problems))

@@ -32,7 +32,7 @@ def parse() -> Parser:
         return Finding("vhdx", None, ("its metadata table is missing",))
     items = _metadata_item_offsets(table)
     if PARENT_LOCATOR in items:
-        problems.append("it names a parent")
+        problems.append("it references a parent disk")
     virtual_size = None
     if FILE_PARAMETERS in items:
         flags = yield ReadRequest(metadata_offset + items[FILE_PARAMETERS], 8)

@@ -35,7 +35,7 @@ def parse(head: bytes, size: int) -> Parser:
         return Finding("vmdk", None, (f"a VMDK of the {variant} kind consists of other files",))
     problems: list[str] = []
     if read_uint(head, 4, 4, little=True) not in {1, 2, 3}:
-        problems.append("its version is not known")
+        problems.append("its version is not supported")
     sectors = read_uint(head, 12, 8, little=True)
     if not sectors:
         problems.append(

@@ -75,7 +75,7 @@ class Converter:
             await disk.close()
         reason = rejection_reason(row["disk_format"], row["container_format"], finding)
         if reason is not None or finding.virtual_size is None:
-            raise Refused("Hostile", reason or "the image's virtual size is not known")
+            raise Refused("Hostile", reason or "the image's virtual size is unknown")
         needed = row["size"] + finding.virtual_size
         if needed > self._service.settings.conversion_bytes_max:
             raise Refused(
@@ -84,7 +84,7 @@ class Converter:
             )
         free = await self._service.env.offload(lambda: free_bytes(self._service.scratch))
         if row["size"] + FREE_BYTES_MIN > free:
-            raise Unavailable("NoScratch", "there is too little scratch space")
+            raise Unavailable("NoScratch", "there is not enough scratch space to convert the image")
         return finding.virtual_size
 
     async def _copy_to_scratch(self, row: Row, source: ScratchFile) -> None:
@@ -118,7 +118,7 @@ class Converter:
         )
         outcome = await sandbox.run(command, [reader, target.fd], bounds)
         if outcome.status != 0:
-            reason = "it took too long" if outcome.status is None else outcome.output[:300]
+            reason = "the conversion timed out" if outcome.status is None else outcome.output[:300]
             raise Refused("Unconvertible", f"qemu-img could not convert the image: {reason}")
 
     async def _copy_to_volume(self, source_id: str, target: ScratchFile) -> int:

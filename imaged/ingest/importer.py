@@ -72,7 +72,7 @@ class Importer:
         else:
             method = task["input"]["import_req"]["method"]["name"]
             url = str(task["input"]["import_req"]["method"].get("uri", ""))
-            image = await self._start_import(task["image_id"], fresh=method == WEB)
+            image = await self._start_import(task["image_id"], is_download=method == WEB)
         if method != WEB:
             stored = digest_of(image)
             return self._activation_callback(
@@ -122,7 +122,7 @@ class Importer:
 
         return finish
 
-    async def _start_import(self, image_id: str, *, fresh: bool) -> Row:
+    async def _start_import(self, image_id: str, *, is_download: bool) -> Row:
         """Move the image to `importing`.
 
         A download gets a new volume, and staged data counts against the size quota from now on.
@@ -131,13 +131,13 @@ class Importer:
             row = await images.get(db, image_id)
             if row is None:
                 raise images.image_not_found(image_id)
-            if fresh and row["status"] != states.QUEUED:
+            if is_download and row["status"] != states.QUEUED:
                 raise conflict(f"Image {image_id} has received data from another request.")
-            if not fresh:
+            if not is_download:
                 await limits.check_quota(
                     db, row["owner"], {quota.SIZE: quota.mib(row["size"] or 0)}
                 )
-            volume = {"volume_id": self._service.new_volume_id()} if fresh else {}
+            volume = {"volume_id": self._service.new_volume_id()} if is_download else {}
             now_us = self._service.now_us()
             return await images.transition(db, row, states.IMPORTING, now_us, **volume)
 
@@ -153,7 +153,7 @@ class Importer:
         async with self._service.database.write() as db:
             await images.create(db, row)
             await rows.update(db, tasks.TABLE, task["id"], {"image_id": image_id})
-        return await self._start_import(image_id, fresh=True)
+        return await self._start_import(image_id, is_download=True)
 
 
 async def with_progress(service: Service, task_id: str, download: Download) -> AsyncIterator[bytes]:

@@ -87,7 +87,7 @@ NAMESPACES: tuple[Row, ...] = (
             {"name": IMAGE, "prefix": "trait:"},
         ],
         "properties": {
-            "HW_ARCH_X86_64": trait("Processors of x86-64."),
+            "HW_ARCH_X86_64": trait("x86-64 processors."),
             "HW_CPU_X86_AVX2": trait("Processors with AVX2, as declared by an operator."),
             "STORAGE_DISK_SSD": trait("Solid-state disks, as declared by an operator."),
         },
@@ -119,7 +119,9 @@ NAMESPACES: tuple[Row, ...] = (
             {"name": SERVER, "properties_target": "metadata"},
         ],
         "properties": {
-            "os_distro": choice("Distribution", "Its usual name in small letters: debian, fedora."),
+            "os_distro": choice(
+                "Distribution", "The common name in lower case, such as debian or fedora."
+            ),
             "os_version": choice("Version", "The version as published by the distribution."),
         },
     },

@@ -30,7 +30,7 @@ from core.sql.rows import Row
 from meterd.accounting.billable_resources import KINDS
 from meterd.collection.yaml_lines import read
 from meterd.metrics.fault import invalid_value
-from meterd.metrics.validators import Path as Place
+from meterd.metrics.validators import Path as ValuePath
 from meterd.metrics.validators import fields, list_of, mapping, text
 
 FILE = "prices.yaml"
@@ -81,14 +81,14 @@ class Charge(NamedTuple):
 NO_PRICES = Prices("", ())
 
 
-def _price(value: Any, path: Place = ()) -> Fraction:
+def _price(value: Any, path: ValuePath = ()) -> Fraction:
     """Parse a price exactly. `_Loader` leaves numbers as strings."""
     if not isinstance(value, str) or not PRICE.fullmatch(value):
         raise invalid_value("expected a price", path)
     return Fraction(value)
 
 
-def _by_product(value: Any, path: Place = ()) -> dict[str, Fraction]:
+def _by_product(value: Any, path: ValuePath = ()) -> dict[str, Fraction]:
     if not isinstance(value, dict):
         return {ANY: _price(value, path)}
     prices_by_product: dict[str, Fraction] = mapping(text(255, 1), _price, PRODUCTS_MAX)(
@@ -97,7 +97,7 @@ def _by_product(value: Any, path: Place = ()) -> dict[str, Fraction]:
     return prices_by_product
 
 
-def _date(value: Any, path: Place = ()) -> int:
+def _date(value: Any, path: ValuePath = ()) -> int:
     """Parse a date (midnight UTC) or a timestamp into microseconds since 1970 UTC."""
     try:
         parsed = dt.datetime.fromisoformat(value if isinstance(value, str) else "")
@@ -112,7 +112,8 @@ FILE_SCHEMA = fields(
     {
         "currency": text(3, 3),
         "prices": list_of(
-            fields({"from": _date, **dict.fromkeys(UNITS, _by_product)}, ("from",)), most=LISTS_MAX
+            fields({"from": _date, **dict.fromkeys(UNITS, _by_product)}, ("from",)),
+            max_items=LISTS_MAX,
         ),
     },
     ("currency", "prices"),

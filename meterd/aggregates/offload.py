@@ -33,11 +33,11 @@ async def run_cancellable(work: Callable[[CancelCheck], T]) -> T:
     """
     cancelled = threading.Event()
 
-    def go_on() -> None:
+    def check_cancelled() -> None:
         if cancelled.is_set():
             raise TimeoutError("the request was abandoned by its caller")
 
-    result = asyncio.get_running_loop().run_in_executor(THREADS, work, go_on)
+    result = asyncio.get_running_loop().run_in_executor(THREADS, work, check_cancelled)
     try:
         return await asyncio.shield(result)
     except asyncio.CancelledError:
@@ -64,7 +64,7 @@ async def run_coroutine_in_thread(work: Callable[[], Coroutine[Any, Any, T]]) ->
     The coroutine may await only `asyncio.sleep(0)`, and can be cancelled at those points.
     """
 
-    def driven(check_cancelled: CancelCheck) -> T:
+    def drive(check_cancelled: CancelCheck) -> T:
         with contextlib.closing(work()) as coroutine:
             try:
                 while True:
@@ -74,4 +74,4 @@ async def run_coroutine_in_thread(work: Callable[[], Coroutine[Any, Any, T]]) ->
                 return_value: T = end.value
                 return return_value
 
-    return await run_cancellable(driven)
+    return await run_cancellable(drive)

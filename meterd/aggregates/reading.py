@@ -94,7 +94,7 @@ async def _aggregate_batch(
     parts: list[list[Series]] = [[] for _ in requests]
     pending: dict[str, Series] = {}
 
-    async def settle(before: Mapping[str, Series], metric_ids: Iterable[str]) -> None:
+    async def flush_pending(before: Mapping[str, Series], metric_ids: Iterable[str]) -> None:
         """Aggregate the pending chunks of the named metrics."""
         series = {name: pending.pop(name) for name in metric_ids if name in pending}
         for number, request in enumerate(requests):
@@ -111,7 +111,7 @@ async def _aggregate_batch(
     while at > begin:
         low = max(begin, start(at - width, step))
         chunks = await points.read(metric_ids, low, at)
-        await settle(chunks, chunks)
+        await flush_pending(chunks, chunks)
         pending |= chunks
         point_count = sum(len(chunk.timestamps) for chunk in chunks.values())
         width = max(
@@ -120,7 +120,7 @@ async def _aggregate_batch(
         at = low
     has_rate = any(request.method.startswith(RATE) for request in requests)
     lookback_start = max(0, begin - max(HOUR_NS, 2 * step))
-    await settle(
+    await flush_pending(
         await points.read(metric_ids, lookback_start, begin) if has_rate else {}, metric_ids
     )
     return [_concatenate(metric_parts[::-1]) for metric_parts in parts]

@@ -22,9 +22,7 @@ TRUST_PREFIX = "trust+"
 UNSUPPORTED_SCHEMES = {
     "zaqar": "this cloud has no message queues",
     "trust+zaqar": "this cloud has no message queues",
-    "trust+heat": (
-        "it belongs to alarms on members of load balancers, which this cloud does not have"
-    ),
+    "trust+heat": "they require load balancers, which this cloud does not have",
 }
 NO_VERIFY_OPTION = "aodh-alarm-ssl-verify=0"
 # Signal paths: one with an embedded secret, and the API path that requires authorisation.

@@ -96,8 +96,8 @@ def never_fires_reason(row: Row) -> str:
     """Return why an event or pool alarm can never fire, or "" if it can."""
     if row["type"] == MEMBER_HEALTH:
         return (
-            f"{NEVER_FIRES_PREFIX}this cloud has no load balancers, so pool {row['rule']['pool_id']} does "
-            "not exist"
+            f"{NEVER_FIRES_PREFIX}this cloud has no load balancers, "
+            f"so pool {row['rule']['pool_id']} does not exist"
         )
     return unmatchable_reason(row["rule"]) if row["type"] == EVENT else ""
 

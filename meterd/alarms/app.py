@@ -32,5 +32,5 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
         policy=service.alarm_policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(error_response),
+        conventions=ApiConventions(error_response),
     )

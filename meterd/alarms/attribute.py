@@ -48,14 +48,14 @@ def parse_attributes(
     return parsed
 
 
-def string(most: int, min_length: int = 0) -> Parser:
-    """Return a parser for a string of `min_length` to `most` characters."""
+def string(max_length: int, min_length: int = 0) -> Parser:
+    """Return a parser for a string of `min_length` to `max_length` characters."""
 
     def read(name: str, value: Any) -> str:
         if not isinstance(value, str) or "\0" in value:
             raise invalid(name, value, "It should be a string.")
-        if not min_length <= len(value) <= most:
-            raise invalid(name, value, f"It should have {min_length} to {most} characters.")
+        if not min_length <= len(value) <= max_length:
+            raise invalid(name, value, f"It should have {min_length} to {max_length} characters.")
         return value
 
     return read

@@ -38,12 +38,12 @@ def subscribe(service: Service) -> None:
     """Subscribe alarms to resource events and to the deletion of their projects."""
     project_cleanup.subscribe(service)
 
-    async def hear(db: Connection, changes: Changes) -> None:
+    async def on_changes(db: Connection, changes: Changes) -> None:
         servers = sorted(changes.get("server", ()))
         changed = [ResourceEvent("server", CHANGED, {"id": name}) for name in servers]
         await queue_events(service, db, [*changed, *recorded_events(db)])
 
-    service.database.accounting_hooks.append(hear)
+    service.database.accounting_hooks.append(on_changes)
 
 
 async def queue_events(

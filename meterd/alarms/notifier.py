@@ -39,8 +39,8 @@ PENDING_MAX, PROJECT_PENDING_MAX = (
 )  # Limits on pending event notifications, per alarm and per project.
 MINUTE_US = 60_000_000
 # The resolved address is omitted, so that tenants cannot probe the operator's internal names.
-NOT_ALLOWED = "its host has an address that is not public, or a port that is not allowed"
-JOBS = JobQueue(alarm_job, alone=(KIND,))
+NOT_ALLOWED = "the webhook's address is not public, or its port is not allowed"
+JOBS = JobQueue(alarm_job, exclusive=(KIND,))
 
 
 async def queue_actions(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
@@ -145,7 +145,7 @@ async def _deliver(service: Service, row: Row, url: str, payload: Any) -> None:
         async with asyncio.timeout(TIMEOUT_S):
             status = await post(service, url, payload, row["request_id"])
     except TimeoutError:
-        raise Unavailable("NotHeard", "it took too long") from None
+        raise Unavailable("NotHeard", "the webhook timed out") from None
     log.info("alarm %s: webhook returned %s", row["subject_id"], status)
     _raise_for_status(status)
 
@@ -170,9 +170,9 @@ async def _send_signal(
 def _raise_for_status(status: int) -> None:
     """Raise Unavailable for a retryable status, or Refused for another failure."""
     if status >= 500 or status in {408, 409, 429}:
-        raise Unavailable("NotHeard", f"the answer is {status}")
+        raise Unavailable("NotHeard", f"the target returned HTTP {status}")
     if status >= 300:
-        raise Refused("NotHeard", f"the answer is {status}")
+        raise Refused("NotHeard", f"the target returned HTTP {status}")
 
 
 async def post(service: Service, url: str, payload: Any, request_id: str) -> int:

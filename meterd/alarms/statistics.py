@@ -39,7 +39,7 @@ METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
 SECOND_US = 1_000_000
 TIMEOUT_S = 20.0  # For all rules of one alarm together.
 FAILED_PREFIX = "alarm statistics retrieval failed: "
-TIMED_OUT = Statistics((), f"{FAILED_PREFIX}it took too long")
+TIMED_OUT = Statistics((), f"{FAILED_PREFIX}the query timed out")
 NO_DATAPOINT = "No datapoint for granularity {}"
 
 

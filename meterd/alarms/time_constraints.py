@@ -97,7 +97,7 @@ def _parse_number(text: str, minimum: int, names: tuple[str, ...]) -> int:
     if text in names:
         return names.index(text) + minimum
     if not text.isascii() or not text.isdigit() or len(text) > 4:
-        raise ValueError(f"{text} is no number")
+        raise ValueError(f"{text} is not a number")
     return int(text)
 
 

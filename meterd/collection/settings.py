@@ -27,7 +27,7 @@ from meterd.metrics.archive_policies import SPANS
 from meterd.metrics.fault import InputFault, invalid_value
 from meterd.metrics.times import SECOND_NS
 from meterd.metrics.validators import Check, fields, integer, list_of, mapping, span, text
-from meterd.metrics.validators import Path as Place
+from meterd.metrics.validators import Path as ValuePath
 
 log = logging.getLogger("ringstack.metering")
 
@@ -87,7 +87,7 @@ class Settings(NamedTuple):
         return self.other_policies.get(meter, POLICY)
 
 
-def _interval(value: Any, path: Place = ()) -> int:
+def _interval(value: Any, path: ValuePath = ()) -> int:
     seconds = span(value, path) / SECOND_NS
     minimum, maximum = INTERVAL_S
     if not minimum <= seconds <= maximum or seconds != int(seconds):
@@ -97,35 +97,35 @@ def _interval(value: Any, path: Place = ()) -> int:
     return int(seconds)
 
 
-def _seconds(value: Any, path: Place = ()) -> int:
+def _seconds(value: Any, path: ValuePath = ()) -> int:
     return span(value, path) // SECOND_NS
 
 
 def _meters_of(group: Mapping[str, Mapping[str, str]]) -> Check:
     meter_names = names_of(group)
 
-    def name(value: Any, item_path: Place) -> str:
+    def name(value: Any, item_path: ValuePath) -> str:
         if value not in meter_names:
             raise InputFault(f"meter {str(value)[:80]!r} is not valid here", item_path)
         return str(value)
 
-    check_list = list_of(name, most=len(meter_names))
+    check_list = list_of(name, max_items=len(meter_names))
 
-    def check(value: Any, path: Place = ()) -> tuple[str, ...]:
+    def check(value: Any, path: ValuePath = ()) -> tuple[str, ...]:
         return meter_names if value == "all" else tuple(dict.fromkeys(check_list(value, path)))
 
     return check
 
 
-def _method(value: Any, path: Place) -> str:
+def _method(value: Any, path: ValuePath) -> str:
     if value not in archive_policy.METHODS:
         raise InputFault(f"unknown aggregation method {str(value)[:80]!r}", path)
     return str(value)
 
 
-def _policy(value: Any, path: Place = ()) -> Row:
+def _policy(value: Any, path: ValuePath = ()) -> Row:
     parsed = fields(
-        {"aggregation_methods": list_of(_method, least=1), "definition": SPANS},
+        {"aggregation_methods": list_of(_method, min_items=1), "definition": SPANS},
         ("aggregation_methods", "definition"),
     )(value, path)
     try:
@@ -139,13 +139,13 @@ def _policy(value: Any, path: Place = ()) -> Row:
     }
 
 
-def _meter(value: Any, path: Place) -> str:
+def _meter(value: Any, path: ValuePath) -> str:
     if value not in UNITS:
         raise InputFault(f"unknown meter {str(value)[:80]!r}", path)
     return str(value)
 
 
-def _network(value: Any, path: Place) -> Network:
+def _network(value: Any, path: ValuePath) -> Network:
     try:
         return ipaddress.ip_network(text(64, 1)(value, path))
     except ValueError as error:

@@ -59,7 +59,7 @@ def read(source: str, check: Check, loader: type[yaml.SafeLoader] = yaml.SafeLoa
     except (ValueError, AttributeError, TypeError) as error:
         raise Refused("BadSettings", f"a value cannot be read: {error}") from None
     except RecursionError:
-        raise Refused("BadSettings", "line 1: it is nested too deeply") from None
+        raise Refused("BadSettings", "line 1: the file is nested too deeply") from None
     try:
         return check({} if document is None else document, ())
     except InputFault as fault:

@@ -104,7 +104,7 @@ class MetricApp(App):
         request.path = SLASHES.sub("/", request.path)  # gnocchiclient doubles some slashes.
         media_types = accepted_types(request)
         if JSON_TYPES.isdisjoint(media_types):
-            rejection = error_response(Fault(406, "Answers are application/json."))
+            rejection = error_response(Fault(406, "Only application/json responses are available."))
             return to_html_response(rejection)
         response = await super().handle(request)
         # Gnocchi's clients expect HTML by default only for client errors.
@@ -128,5 +128,5 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
         policy=service.metric_policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(error_response),
+        conventions=ApiConventions(error_response),
     )

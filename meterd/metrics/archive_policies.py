@@ -31,8 +31,8 @@ ITEM_PATH, RULE_PATH = f"{COLLECTION_PATH}/{{name}}", f"{RULES_PATH}/{{name}}"
 RULES_MAX = 1000
 SPANS = list_of(
     fields({"granularity": span, "points": integer(1), "timespan": span}),
-    least=1,
-    most=archive_policy.SPANS_MAX,
+    min_items=1,
+    max_items=archive_policy.SPANS_MAX,
 )
 
 

@@ -28,7 +28,7 @@ from meterd.metrics.validators import body_of, identifier, list_of
 from meterd.metrics.value_query import validate_query
 from meterd.service import Service
 
-IDS = list_of(identifier, most=selection.METRICS_MAX)
+IDS = list_of(identifier, max_items=selection.METRICS_MAX)
 
 
 class LegacyAggregation:

@@ -61,7 +61,7 @@ PATCH_BODY = list_of(
         },
         ("op", "path"),
     ),
-    most=ATTRIBUTES_MAX,
+    max_items=ATTRIBUTES_MAX,
 )
 
 

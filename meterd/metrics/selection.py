@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from fnmatch import filter as fitting
+from fnmatch import filter as filter_names
 from typing import NamedTuple
 
 import sqlalchemy as sa
@@ -116,7 +116,7 @@ async def referenced_metrics(
     names = {metric_row["name"] for metric_row in all_metrics}
     names_by_pattern: dict[str, frozenset[str]] = {}
     for pattern, _ in references:
-        names_by_pattern[pattern] = frozenset(fitting(names, pattern))
+        names_by_pattern[pattern] = frozenset(filter_names(names, pattern))
         await asyncio.sleep(0)
     return {
         row["id"]: [

@@ -44,7 +44,7 @@ def body_of(call: ApiRequest, kind: str = JSON_TYPE) -> Any:
 
 
 def fields(
-    attributes: Mapping[str, Check], required: Collection[str] = (), *, least: int = 0
+    attributes: Mapping[str, Check], required: Collection[str] = (), *, min_items: int = 0
 ) -> Check:
     """Return a validator for an object with a fixed set of attributes."""
 
@@ -57,14 +57,14 @@ def fields(
         for name in required:
             if name not in value:
                 raise InputFault("required key not provided", (*path, name))
-        if len(value) < least:
-            raise invalid_value(f"length of value must be at least {least}", path)
+        if len(value) < min_items:
+            raise invalid_value(f"length of value must be at least {min_items}", path)
         return {name: attributes[name](item, (*path, name)) for name, item in value.items()}
 
     return check
 
 
-def mapping(key: Check, inner: Check, most: int) -> Check:
+def mapping(key: Check, inner: Check, max_items: int) -> Check:
     """Return a validator for an object with client-chosen keys.
 
     Two keys that normalise to the same value are rejected, because one of the entries would be
@@ -74,8 +74,8 @@ def mapping(key: Check, inner: Check, most: int) -> Check:
     def check(value: Any, path: Path = ()) -> dict[Any, Any]:
         if not isinstance(value, dict):
             raise invalid_value("expected a dictionary", path)
-        if len(value) > most:
-            raise invalid_value(f"length of value must be at most {most}", path)
+        if len(value) > max_items:
+            raise invalid_value(f"length of value must be at most {max_items}", path)
         validated: dict[Any, Any] = {}
         for name, item in value.items():
             normalised_key = key(name, (*path, name))
@@ -87,31 +87,31 @@ def mapping(key: Check, inner: Check, most: int) -> Check:
     return check
 
 
-def list_of(inner: Check, *, least: int = 0, most: int = 1000) -> Check:
-    """Return a validator for a list of `least` to `most` items."""
+def list_of(inner: Check, *, min_items: int = 0, max_items: int = 1000) -> Check:
+    """Return a validator for a list of `min_items` to `max_items` items."""
 
     def check(value: Any, path: Path = ()) -> list[Any]:
         if not isinstance(value, list):
             raise invalid_value("expected a list", path)
-        if len(value) < least:
-            raise invalid_value(f"length of value must be at least {least}", path)
-        if len(value) > most:
-            raise invalid_value(f"length of value must be at most {most}", path)
+        if len(value) < min_items:
+            raise invalid_value(f"length of value must be at least {min_items}", path)
+        if len(value) > max_items:
+            raise invalid_value(f"length of value must be at most {max_items}", path)
         return [inner(item, (*path, number)) for number, item in enumerate(value)]
 
     return check
 
 
-def text(most: int = 255, least: int = 0) -> Check:
-    """Return a validator for a string of `least` to `most` characters."""
+def text(max_length: int = 255, min_length: int = 0) -> Check:
+    """Return a validator for a string of `min_length` to `max_length` characters."""
 
     def check(value: Any, path: Path = ()) -> str:
         if not isinstance(value, str):
             raise invalid_value("expected str", path)
-        if len(value) < least:
-            raise invalid_value(f"length of value must be at least {least}", path)
-        if len(value) > most:
-            raise invalid_value(f"length of value must be at most {most}", path)
+        if len(value) < min_length:
+            raise invalid_value(f"length of value must be at least {min_length}", path)
+        if len(value) > max_length:
+            raise invalid_value(f"length of value must be at most {max_length}", path)
         if "\0" in value or any("\ud800" <= char <= "\udfff" for char in value):
             raise invalid_value("value contains an invalid character", path)
         return value
@@ -144,8 +144,8 @@ def real(value: Any, path: Path = ()) -> float | int:
     return number
 
 
-def integer(least: int, most: int = (1 << 31) - 1) -> Check:
-    """Return a validator for an integer or integer string from `least` to `most`."""
+def integer(minimum: int, maximum: int = (1 << 31) - 1) -> Check:
+    """Return a validator for an integer or integer string from `minimum` to `maximum`."""
 
     def check(value: Any, path: Path = ()) -> int:
         try:
@@ -154,8 +154,8 @@ def integer(least: int, most: int = (1 << 31) - 1) -> Check:
             number = None
         if number is None:
             raise invalid_value("expected int", path)
-        if not least <= number <= most:
-            bound = f"at least {least}" if number < least else f"at most {most}"
+        if not minimum <= number <= maximum:
+            bound = f"at least {minimum}" if number < minimum else f"at most {maximum}"
             raise invalid_value(f"value must be {bound}", path)
         return number
 

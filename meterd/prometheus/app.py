@@ -38,5 +38,5 @@ def create_app(service: Service, authenticate: Authenticate, address: str) -> Ap
         policy=service.series_policy,
         authenticate=authenticate,
         address=address,
-        dialect=ApiConventions(error_response, cross_origin=True),
+        conventions=ApiConventions(error_response, cross_origin=True),
     )

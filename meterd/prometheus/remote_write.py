@@ -75,7 +75,7 @@ def decompress(body: bytes) -> bytes:
     try:
         length, _ = _varint(body, 0)
         if length > UNPACKED_BYTES_MAX:
-            raise _malformed(f"it has more than {UNPACKED_BYTES_MAX} bytes")
+            raise _malformed(f"the request has more than {UNPACKED_BYTES_MAX} bytes")
         return bytes(cramjam.snappy.decompress_raw(body))
     except (cramjam.DecompressionError, IndexError) as error:
         raise _malformed(str(error)) from None
@@ -125,7 +125,7 @@ def _fields(data: bytes, count: _FieldCounter) -> Iterator[tuple[int, int | byte
     while at < len(data):
         count.fields += 1
         if count.fields > FIELDS_MAX:
-            raise _malformed(f"it has more than {FIELDS_MAX} fields")
+            raise _malformed(f"the request has more than {FIELDS_MAX} fields")
         tag, at = _varint(data, at)
         kind = tag & 7
         if kind == VARINT:
@@ -167,7 +167,7 @@ def _sample(value: int | bytes, count: _FieldCounter) -> tuple[int, float]:
     fields = _message(value, count)
     time, number = fields.get(2, 0), fields.get(1, b"\0" * 8)
     if not isinstance(time, int) or not isinstance(number, bytes) or len(number) != 8:
-        raise _malformed("a sample has no number value or no timestamp")
+        raise _malformed("a sample has no numeric value or no timestamp")
     return time - (1 << 64) if time >> 63 else time, struct.unpack("<d", number)[0]
 
 
@@ -197,7 +197,9 @@ def _request(message: bytes) -> Iterator[ReceivedSeries | None]:
         received = yield from _series(value, count)
         series, samples = series + 1, samples + len(received.values)
         if series > SERIES_MAX or samples > SAMPLES_MAX:
-            raise _malformed(f"it has more than {SERIES_MAX} series or {SAMPLES_MAX} samples")
+            raise _malformed(
+                f"the request has more than {SERIES_MAX} series or {SAMPLES_MAX} samples"
+            )
         yield received
 
 

@@ -191,22 +191,22 @@ def selector_ranges(
 
     def walk(node: Any, first: int, last: int) -> Iterator[SelectorRange]:
         if isinstance(node, parser.MatrixSelector):
-            first, last = moved(node.vector_selector, first, last)
+            first, last = shift(node.vector_selector, first, last)
             yield SelectorRange(
                 selector_of(node.vector_selector), first - milliseconds(node.range), last
             )
             return
         if isinstance(node, parser.VectorSelector):
-            first, last = moved(node, first, last)
+            first, last = shift(node, first, last)
             yield SelectorRange(selector_of(node), first - lookback_ms, last)
             return
         if isinstance(node, parser.SubqueryExpr):
-            first, last = moved(node, first, last)
+            first, last = shift(node, first, last)
             first -= milliseconds(node.range)
         for child in children(node):
             yield from walk(child, first, last)
 
-    def moved(node: Any, first: int, last: int) -> tuple[int, int]:
+    def shift(node: Any, first: int, last: int) -> tuple[int, int]:
         fixed, offset = fixed_ms(node, start_ms, end_ms), milliseconds(node.offset)
         return (first - offset, last - offset) if fixed is None else (fixed - offset,) * 2
 

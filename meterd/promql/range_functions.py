@@ -348,7 +348,8 @@ def apply_in_slices(name: str, windows: Windows, *numbers: Floats) -> Iterator[R
     counts = windows.end - windows.start
     if name == "holt_winters" and int(counts.sum()) > HOLT_WINTERS_SAMPLES_MAX:
         raise QueryError(
-            f"this function can process at most {HOLT_WINTERS_SAMPLES_MAX} samples: narrow the query"
+            f"this function can process at most {HOLT_WINTERS_SAMPLES_MAX} samples: "
+            "narrow the query"
         )
     slices = np.cumsum(np.where(counts, counts + WINDOW_SAMPLES, 0)) // SLICE_SAMPLES
     edges = [0, *(np.flatnonzero(np.diff(slices)) + 1).tolist(), len(counts)]

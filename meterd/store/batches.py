@@ -203,7 +203,9 @@ class RingBatches:
         names = [object_name async for object_name in self._names(container, NEW)][:JOINED_MAX]
         if len(names) < JOINED_MIN:
             return False
-        bodies = await map_concurrently(names, partial(self._body, container), at_once=CONCURRENCY)
+        bodies = await map_concurrently(
+            names, partial(self._body, container), concurrency=CONCURRENCY
+        )
         batches: list[tuple[str, bytes]] = []
         size = 0
         for name, raw in zip(names, bodies, strict=True):
@@ -236,4 +238,6 @@ class RingBatches:
         await self._remove(container, old)
 
     async def _remove(self, container: str, names: Sequence[str]) -> None:
-        await map_concurrently(names, partial(self._objects.remove, container), at_once=CONCURRENCY)
+        await map_concurrently(
+            names, partial(self._objects.remove, container), concurrency=CONCURRENCY
+        )

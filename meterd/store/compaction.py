@@ -185,7 +185,7 @@ class Compactor:
 
     async def _remove(self, names: Iterable[str]) -> None:
         await map_concurrently(
-            names, partial(self._objects.remove, CONTAINER), at_once=CONCURRENT_DELETES
+            names, partial(self._objects.remove, CONTAINER), concurrency=CONCURRENT_DELETES
         )
 
 

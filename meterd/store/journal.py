@@ -132,7 +132,7 @@ class Journal:
             names = await self._objects.names(CONTAINER, LOG, entry_name(last), LIST_PAGE_SIZE)
             if not names:
                 return
-            loaded = await map_concurrently(names, self._read, at_once=CONCURRENT_READS)
+            loaded = await map_concurrently(names, self._read, concurrency=CONCURRENT_READS)
             await self._refresh()
             for name, entry in zip(names, loaded, strict=True):
                 if entry is not None and name == entry_name(self._last + 1):
@@ -152,7 +152,7 @@ class Journal:
             except NotFound:
                 return None
             except Corrupt as error:
-                log.error("points are lost: %s", error.message)
+                log.error("points were lost because a log entry is damaged: %s", error.message)
         return NO_ENTRY
 
     # -- Writing ----------------------------------------------------------------------------------

@@ -107,7 +107,7 @@ class BlockReader:
         return dict(
             zip(
                 [block_ref.name for block_ref in block_refs],
-                await map_concurrently(block_refs, self._open, at_once=CONCURRENCY),
+                await map_concurrently(block_refs, self._open, concurrency=CONCURRENCY),
                 strict=True,
             )
         )
@@ -120,7 +120,7 @@ class BlockReader:
         piece = await self._objects.find(CONTAINER, block_ref.name)
         if piece.size != block_ref.size:
             raise Corrupt(
-                "BadBlock", f"{block_ref.name} has {piece.size} bytes, not {block_ref.size}"
+                "BadBlock", f"{block_ref.name} has {piece.size} bytes, expected {block_ref.size}"
             )
         start = block_ref.size - block_ref.index_bytes
         raw = await self._objects.read(piece, start, block_ref.index_bytes)
@@ -153,7 +153,7 @@ class BlockReader:
                 if data is not None
             }
         rest = [key for key in ranges if key not in loaded]
-        others = await map_concurrently(rest, partial(self._read, ranges), at_once=CONCURRENCY)
+        others = await map_concurrently(rest, partial(self._read, ranges), concurrency=CONCURRENCY)
         return loaded | dict(zip(rest, others, strict=True))
 
     async def _read(

@@ -28,7 +28,7 @@ from core.env import Env
 from core.errors import RingstackError, Unavailable
 from core.runtime import command, netns
 from networkd.agent import apply, gratuitous_arp, netfilter, observe
-from networkd.agent import netns as inside
+from networkd.agent import netns as agent_netns
 from networkd.agent.watch import ChangeDetector
 from networkd.plan.diff import TABLE_PREFIX, ObservedNamespace
 from networkd.plan.plan import MACHINE, Namespace, Table
@@ -72,10 +72,10 @@ class Kernel:
                 self._changes.begin(desired.name)
                 return observe.read_namespace(tuple(desired.settings), devices)
 
-            return inside.call_in_namespace(desired.name, work)
+            return agent_netns.call_in_namespace(desired.name, work)
 
         try:
-            if desired.name != MACHINE and not inside.path_of(desired.name).exists():
+            if desired.name != MACHINE and not agent_netns.path_of(desired.name).exists():
                 self.discard_namespace(desired.name)
                 return None
             observed = await self._env.offload(observe_namespace)
@@ -138,7 +138,7 @@ class Kernel:
     def _is_unchanged(self, space: Namespace) -> bool:
         loaded = self._loaded.get(space.name)
         try:
-            settings, generation = inside.call_in_namespace(
+            settings, generation = agent_netns.call_in_namespace(
                 space.name, lambda: (observe.settings(space.settings), netfilter.generation())
             )
         except OSError:
@@ -149,7 +149,7 @@ class Kernel:
         """Return the nftables generation of a namespace, or raise Unavailable."""
         try:
             return await self._env.offload(
-                partial(inside.call_in_namespace, space, netfilter.generation)
+                partial(agent_netns.call_in_namespace, space, netfilter.generation)
             )
         except OSError as error:
             raise Unavailable("Rules", f"{space}: {error}") from None
@@ -160,7 +160,7 @@ class Kernel:
         In the machine's namespace, which other clouds may share, only planned tables are listed.
         """
         result = await command.run(
-            *inside.command_in_namespace(space.name, "nft", "-j", "list", "tables")
+            *agent_netns.command_in_namespace(space.name, "nft", "-j", "list", "tables")
         )
         if result.status:
             raise Unavailable("Rules", f"{space.name}: {result.errors}")
@@ -201,7 +201,7 @@ class Kernel:
             work = partial(apply.perform_all, steps)
             if space == MACHINE:
                 return await self._env.offload(work)
-            failed = await self._env.offload(lambda: inside.call_in_namespace(space, work))
+            failed = await self._env.offload(lambda: agent_netns.call_in_namespace(space, work))
         except (OSError, NetlinkError) as error:
             return [(step, str(error)) for step in steps]
         if announced := apply.addresses_to_announce(steps):
@@ -216,7 +216,7 @@ class Kernel:
             await asyncio.sleep(wait_s)
             with contextlib.suppress(OSError):  # The namespace may have been deleted.
                 await self._env.offload(
-                    lambda: inside.call_in_namespace(
+                    lambda: agent_netns.call_in_namespace(
                         space, partial(gratuitous_arp.send_all, announced)
                     )
                 )
@@ -239,7 +239,7 @@ class Kernel:
                 step = msgspec.structs.replace(step, known=())
             data = transaction(step).encode()
             result = await command.run(
-                *inside.command_in_namespace(step.space, "nft", "-f", "-"), data=data
+                *agent_netns.command_in_namespace(step.space, "nft", "-f", "-"), data=data
             )
             after = await self._generation(step.space)
         except RingstackError as error:

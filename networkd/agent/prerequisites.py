@@ -55,7 +55,7 @@ def missing() -> list[str]:
         if shutil.which(program, path=PATH) is None
     ]
     if os.geteuid() != 0:
-        problems.append("networks need root")
+        problems.append("networks need root privileges: run the network agent as root")
     elif not TUN.exists():
         problems.append(f"{TUN} does not exist: the kernel does not support tap devices")
     elif not BRIDGE_FILTER.exists():

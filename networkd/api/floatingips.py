@@ -198,7 +198,7 @@ class FloatingIps(Resource):
             )
         network_id = row["floating_network_id"]
         return await floating_ips.resolve_target(
-            db, network_id, internal_port, fixed_address, own=row["id"]
+            db, network_id, internal_port, fixed_address, exclude_id=row["id"]
         )
 
     async def update(self, db: Connection, context: RequestContext, row: Row, changes: Row) -> None:
@@ -380,8 +380,9 @@ class Forwardings(Resource):
         ]
         if not ipv4:
             raise bad_request(
-                f"Port {internal_port['id']} does not have the IPv4 address "
-                f"{requested_address or 'needed'}."
+                f"Port {internal_port['id']} does not have the IPv4 address {requested_address}."
+                if requested_address
+                else f"Port {internal_port['id']} has no IPv4 address."
             )
         row["internal_ip_address"] = ipv4[0].address
         external_network_id = parent["floating_network_id"]

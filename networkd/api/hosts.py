@@ -57,7 +57,7 @@ class Hosts:
         call.allow()
         name = call.variables["host"]
         if not NAME.fullmatch(name):
-            raise bad_request("Invalid value for the name of the host.")
+            raise bad_request("Invalid host name.")
         if not call.identity.may_act_for(name):
             raise forbidden("A host can only act on its own behalf.")
         return name

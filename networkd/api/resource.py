@@ -53,7 +53,7 @@ NAMED: Mapping[str, Attribute] = {"name": Attribute(text(255), "")}
 
 def tags_in_order(value: Any, name: str) -> list[str]:
     """Validate tags and return them sorted, because clients compare tag lists."""
-    return sorted(array(TAG, most=TAGS_MAX)(value, name))
+    return sorted(array(TAG, max_items=TAGS_MAX)(value, name))
 
 
 TAGGED: Mapping[str, Attribute] = {"tags": Attribute(tags_in_order, [], put=False)}
@@ -227,7 +227,7 @@ class Resource:
         """
         target = target_of(view)
 
-        def may(rule: str) -> bool:
+        def is_allowed(rule: str) -> bool:
             cache_key = (
                 rule,
                 target.get("project_id"),
@@ -239,9 +239,9 @@ class Resource:
                 decisions[cache_key] = context.is_allowed(rule, of=target)
             return decisions[cache_key]
 
-        if not may(f"get_{self.rule_suffix}"):
+        if not is_allowed(f"get_{self.rule_suffix}"):
             return None
-        hidden = [name for name, rule in self._hidden if not may(rule)]
+        hidden = [name for name, rule in self._hidden if not is_allowed(rule)]
         return {name: value for name, value in view.items() if name not in hidden}
 
     # Rows.

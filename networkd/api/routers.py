@@ -52,11 +52,11 @@ GATEWAY_INFO = record(
     {
         "network_id": optional(uuid),
         "enable_snat": boolean,
-        "external_fixed_ips": array(EXTERNAL_FIXED_IP, most=20, unique=False),
+        "external_fixed_ips": array(EXTERNAL_FIXED_IP, max_items=20, unique=False),
     }
 )
 ROUTE = record({"destination": cidr, "nexthop": address}, "destination", "nexthop")
-ROUTES = array(ROUTE, most=100, unique=False)
+ROUTES = array(ROUTE, max_items=100, unique=False)
 
 
 class Routers(Resource):

@@ -163,7 +163,7 @@ class Subnets(Resource):
     async def create(self, db: Connection, context: RequestContext, values: Row) -> str:
         """Create a subnet with the given CIDR, or allocate one from a subnet pool."""
         if values["ip_version"] == 5:
-            raise invalid("ip_version is 4 or 6")
+            raise invalid("ip_version must be 4 or 6")
         pool = await subnets.get_pool(db, values, values["ip_version"])
         if pool is not None and not (
             pool["shared"]

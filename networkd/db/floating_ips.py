@@ -80,7 +80,7 @@ def _ipv4_only(choices: list[FixedIp]) -> list[FixedIp]:
 
 
 async def resolve_target(
-    db: Connection, network_id: str, port_row: Row, address: str | None, *, own: str = ""
+    db: Connection, network_id: str, port_row: Row, address: str | None, *, exclude_id: str = ""
 ) -> InternalTarget:
     """Resolve the target for associating a floating IP with the port `port_row`.
 
@@ -114,7 +114,7 @@ async def resolve_target(
         TABLE.c.port_id == port_row["id"],
         TABLE.c.fixed_ip_address == chosen.address,
         TABLE.c.floating_network_id == network_id,
-        TABLE.c.id != own,
+        TABLE.c.id != exclude_id,
     )
     if association_count:
         raise in_use(
@@ -131,7 +131,8 @@ async def resolve_target(
     )
     if forwarded:
         raise bad_request(
-            f"Address {chosen.address} of port {port_row['id']} is already used by a port forwarding.",
+            f"Address {chosen.address} of port {port_row['id']} is already used by a "
+            "port forwarding.",
             "PortHasPortForwarding",
         )
     router_id = await router_between(db, network_id, port_row["id"], chosen)

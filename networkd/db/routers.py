@@ -74,19 +74,19 @@ async def get_interfaces(db: Connection, router_id: str, *owners: str) -> list[R
 
 
 async def check_overlap(
-    db: Connection, router_id: str, new_subnets: Sequence[Row], *, but: str = ""
+    db: Connection, router_id: str, new_subnets: Sequence[Row], *, ignore_port: str = ""
 ) -> None:
     """Raise a 400 fault if new subnets overlap a router's existing subnets.
 
-    The port `but` is ignored.
+    The port with ID `ignore_port` is ignored.
     """
     for interface in await get_interfaces(db, router_id):
         for attached in interface.subnets:
             for subnet in new_subnets:
-                if attached["id"] == subnet["id"] and interface.port["id"] != but:
+                if attached["id"] == subnet["id"] and interface.port["id"] != ignore_port:
                     raise bad_request(f"Router already has a port on subnet {subnet['id']}")
                 nets = [ipaddress.ip_network(attached["cidr"])]
-                if interface.port["id"] != but and first_overlap(
+                if interface.port["id"] != ignore_port and first_overlap(
                     ipaddress.ip_network(subnet["cidr"]), nets
                 ):
                     raise bad_request(
@@ -126,7 +126,9 @@ async def set_gateway(
     await clear_gateway(db, row)
     port_request = PortRequest(name, GATEWAY, row["id"], "", fixed_ips or None, row["host"])
     gateway_port, choices = await ports.create(db, service, port_request)
-    await check_overlap(db, row["id"], await _get_subnets(db, choices), but=gateway_port["id"])
+    await check_overlap(
+        db, row["id"], await _get_subnets(db, choices), ignore_port=gateway_port["id"]
+    )
     columns = {
         "gateway_port_id": gateway_port["id"],
         "gateway_network_id": name,

@@ -88,7 +88,7 @@ def assign_numbers(ids: Iterable[str]) -> dict[str, int]:
     """
     sorted_ids = sorted(set(ids))
     if len(sorted_ids) > NUMBER_MAX // 2:
-        raise ValueError(f"{len(sorted_ids)} IDs are more than one host can have")
+        raise ValueError(f"{len(sorted_ids)} IDs exceed the per-host limit of {NUMBER_MAX // 2}")
     used: set[int] = set()
     number_by_id: dict[str, int] = {}
     for identity in sorted_ids:

@@ -79,7 +79,7 @@ def tunnel(network: Network, host_config: HostConfig) -> tuple[Link, frozenset[s
     if network.kind != "vxlan" or not host_config.tunnel_address:
         return None
     if not 1 <= network.number < 1 << 24:
-        raise ValueError(f"{network.number} is no number of a VXLAN")
+        raise ValueError(f"{network.number} is not a valid VXLAN ID")
     local = values.address(host_config.tunnel_address)
     link = Link(
         names.vxlan(network.id),

@@ -27,7 +27,7 @@ from networkd.plan import (
     router_advertisements,
     values,
 )
-from networkd.plan import nat as translation
+from networkd.plan import nat as nat_rules
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import MACHINE, TAP, VXLAN, Link, Listener, Namespace, Plan, Service, Table
 
@@ -146,8 +146,8 @@ class PlanBuilder:
         """Plan a router's namespace and ports. Bad values raise ValueError."""
         valid_router = msgspec.structs.replace(
             desired,
-            forwardings=self.valid_parts(desired.forwardings, translation.forwarding_rule),
-            floating=self.valid_parts(desired.floating, translation.address_pair),
+            forwardings=self.valid_parts(desired.forwardings, nat_rules.forwarding_rule),
+            floating=self.valid_parts(desired.floating, nat_rules.address_pair),
             routes=self.valid_parts(desired.routes, router.check, desired.id),
         )
         space = router.namespace(valid_router, self.networks, self.host_config)

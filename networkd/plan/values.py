@@ -25,13 +25,13 @@ DEVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 
 def _require_match(pattern: re.Pattern[str], value: str, description: str) -> str:
     if not pattern.fullmatch(value):
-        raise ValueError(f"{value[:80]!r} is no {description}")
+        raise ValueError(f"{value[:80]!r} is not a valid {description}")
     return value
 
 
 def identifier(value: str) -> str:
     """Validate an API resource ID."""
-    return _require_match(UUID, value, "id")
+    return _require_match(UUID, value, "ID")
 
 
 def mac(value: str) -> str:
@@ -46,7 +46,7 @@ def label(value: str) -> str:
 
 def device(value: str) -> str:
     """Validate an interface name."""
-    return _require_match(DEVICE, value, "interface")
+    return _require_match(DEVICE, value, "interface name")
 
 
 def address(value: str) -> str:

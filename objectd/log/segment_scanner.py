@@ -246,7 +246,7 @@ class SegmentScanner:
         is_list = header.kind in {records.DROP, records.DROP_PIECES} and not rest
         if not is_list or header.total != length or offset + length > self._file.size:
             return None
-        log.error("segment %d, byte %d: a list of blobs is damaged", self._segment, offset)
+        log.error("segment %d, byte %d: a DROP record is damaged", self._segment, offset)
         head = self._file.read_now(offset + HEADER_BYTES, header.head_bytes)
         return ScannedRecord(
             LogPosition(self._segment, offset, length), header, b"", head, False, True

@@ -141,7 +141,9 @@ async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> 
             device.damage.broken_segments.add(segment)
         live = device.segment_live(segment)
         device.damage.postponed[segment] = (live, _now_s() + SALVAGE_RETRY_S)
-        log.error("%s: segment %d stays: %s", device.identity.name, segment, error.message)
+        log.error(
+            "%s: segment %d cannot be compacted: %s", device.identity.name, segment, error.message
+        )
         device.stuck_segments[segment] = device.segment_live(segment)
     return segment
 
@@ -243,10 +245,10 @@ async def salvage_segment(device: Device, segment: int) -> None:
                 raise Corrupt("NoRoom", "older segments have to be rewritten first")
             await compact_segment(device, older)
     if device.log.segments[0] < segment:
-        raise Corrupt("OlderBroken", "an older segment is broken, too")
+        raise Corrupt("OlderBroken", "an older segment is also damaged")
     await _remove_segment(device, segment)
     device.damage.broken_segments.discard(segment)
-    log.warning("%s: segment %d was broken and has been replaced", device.identity.name, segment)
+    log.warning("%s: segment %d was damaged and has been replaced", device.identity.name, segment)
 
 
 async def _write_state(device: Device) -> None:

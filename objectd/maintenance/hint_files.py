@@ -50,7 +50,12 @@ async def _write(device: Device, segment: int) -> bool:
             )
             began_s = loop.time()
     except Corrupt as error:
-        log.info("%s: no hint for segment %d: %s", device.identity.name, segment, error.message)
+        log.info(
+            "%s: could not build the hint file of segment %d: %s",
+            device.identity.name,
+            segment,
+            error.message,
+        )
         return False
     if segment not in device.log.segments:  # Compaction removed the segment meanwhile.
         return False

@@ -260,7 +260,9 @@ class Scrub:
                 lambda: self._device.disk.write_file(POSITION_FILE, data)
             )
         except OSError as error:
-            log.debug("%s: scrub position: %s", self._device.identity.name, error)
+            log.debug(
+                "%s: could not save the scrub position: %s", self._device.identity.name, error
+            )
 
 
 def _load_position(device: Device) -> ScrubPosition:

@@ -80,17 +80,19 @@ class Grant(NamedTuple):
     grantee: str
     permission: str
 
-    def applies_to(self, principal: Principal, *, by_role: bool) -> bool:
+    def applies_to(self, principal: Principal, *, uses_account_grants: bool) -> bool:
         """Return True if the grant applies to a principal.
 
-        `by_role` means that the principal may use grants made to its account.
+        `uses_account_grants` means that the principal may use grants made to its account.
         """
         if self.grantee == ALL_USERS:
             return True
         if self.grantee == AUTHENTICATED_USERS:
             return not principal.anonymous
         return (
-            by_role and bool(principal.account) and self.grantee == canonical_id(principal.account)
+            uses_account_grants
+            and bool(principal.account)
+            and self.grantee == canonical_id(principal.account)
         )
 
     def includes(self, permission: str) -> bool:

@@ -88,12 +88,13 @@ def can_match_by_name(identity: Identity) -> bool:
     )
 
 
-def groups_of(identity: Identity, *, named: bool, own: bool) -> frozenset[str]:
+def groups_of(identity: Identity, *, by_name: bool, same_project: bool) -> frozenset[str]:
     """Return the ACL items that identify a caller, as in Swift's keystoneauth.
 
     These are `project:user` pairs of IDs, with `*` for either part. If the ACL belongs to the
-    caller's project (`own`), role names are included. With `named`, project and user names are
-    included too. That requires both, and the granting account, to be in the default domain.
+    caller's project (`same_project`), role names are included. With `by_name`, project and user
+    names are included too. That requires both, and the granting account, to be in the default
+    domain.
     """
     verified = identity.verified
     if verified is None:
@@ -109,11 +110,11 @@ def groups_of(identity: Identity, *, named: bool, own: bool) -> frozenset[str]:
             }
         )
     users, projects = {"*", verified.user_id}, {"*", verified.project_id}
-    if named:
+    if by_name:
         users.update(filter(PLAIN_NAME.fullmatch, [verified.user_name]))
         projects.update(filter(PLAIN_NAME.fullmatch, [verified.project_name]))
     pairs = {f"{project}:{user}" for project in projects if project for user in users if user}
-    return frozenset(pairs.union(verified.roles if own else ()))
+    return frozenset(pairs.union(verified.roles if same_project else ()))
 
 
 def is_public(acl: str) -> bool:

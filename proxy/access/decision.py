@@ -69,7 +69,7 @@ class AccessRequest(NamedTuple):
         )
 
     @property
-    def by_role(self) -> bool:
+    def uses_account_grants(self) -> bool:
         """Whether the principal may use its account's permission for this action."""
         principal = self.principal
         if principal.policies is not None:
@@ -210,7 +210,11 @@ def _by_policy(
             AccessDecision(False, f"{denying.label} of the policy denies it", final=True)
         )
     allowing = bucket_policy.allowing(
-        request.principal, request.action, target, context, by_role=request.by_role
+        request.principal,
+        request.action,
+        target,
+        context,
+        uses_account_grants=request.uses_account_grants,
     )
     if (
         not request.owns_bucket
@@ -246,7 +250,7 @@ def _by_owner_or_grant(
         conclusive = not (
             object_owner_decides and FOREIGN_ATTRIBUTE in bucket and ownership.has_acls(bucket)
         )
-        if request.owns_bucket and request.by_role:
+        if request.owns_bucket and request.uses_account_grants:
             return _Finding(
                 AccessDecision(True, "the caller's account owns the bucket"), conclusive
             )
@@ -262,7 +266,7 @@ def _by_owner_or_grant(
 def _by_initiator(request: AccessRequest, upload: Mapping[str, str] | None) -> _Finding:
     """Let the initiator list and abort an upload, as S3 does by default."""
     account = request.principal.account
-    if not account or not request.by_role:
+    if not account or not request.uses_account_grants:
         return _Finding(AccessDecision(False, "no statement of the policy allows it"))
     if upload is not None and ownership.initiator_of(request.owner, upload) == account:
         return _Finding(
@@ -280,7 +284,7 @@ def _by_grant(
     action, principal = request.action, request.principal
     owns_object = (
         object_ is not None
-        and request.by_role
+        and request.uses_account_grants
         and bool(principal.account)
         and ownership.owner_of(bucket, request.owner, object_) == principal.account
     )
@@ -295,18 +299,18 @@ def _by_grant(
             request, grants, acl.OBJECT_PERMISSIONS[action], ignore_public=ignore_public
         )
         no_grant_can_apply = principal.anonymous and ignore_public
-        return _grant_finding(grant, "object", settled=no_grant_can_apply)
+        return _grant_finding(grant, "object", conclusive=no_grant_can_apply)
     if action not in acl.BUCKET_PERMISSIONS:
-        return _grant_finding(None, "bucket", settled=action not in OBJECT_OWNER_ACTIONS)
+        return _grant_finding(None, "bucket", conclusive=action not in OBJECT_OWNER_ACTIONS)
     grants = acl.decode(bucket.get(acl.ATTRIBUTE, ""))
     grant = _find_grant(
         request, grants, acl.BUCKET_PERMISSIONS[action], ignore_public=ignore_public
     )
     if grant is None or ACTIONS[action] != OBJECT:
-        return _grant_finding(grant, "bucket", settled=True)
+        return _grant_finding(grant, "bucket", conclusive=True)
     # WRITE allows creating objects. Only their owners may change existing objects.
     if owns_object or (object_ is None and action == "s3:PutObject"):
-        return _grant_finding(grant, "bucket", settled=False)
+        return _grant_finding(grant, "bucket", conclusive=False)
     text = "a write grant on the bucket covers new objects and objects that the caller owns"
     return _Finding(AccessDecision(False, text), conclusive=False)
 
@@ -316,17 +320,19 @@ def _find_grant(
 ) -> acl.Grant | None:
     for grant in acl.without_public(grants) if ignore_public else grants:
         if grant.includes(permission) and grant.applies_to(
-            request.principal, by_role=request.by_role
+            request.principal, uses_account_grants=request.uses_account_grants
         ):
             return grant
     return None
 
 
-def _grant_finding(grant: acl.Grant | None, resource_type: str, *, settled: bool) -> _Finding:
+def _grant_finding(grant: acl.Grant | None, resource_type: str, *, conclusive: bool) -> _Finding:
     if grant is None:
-        return _Finding(AccessDecision(False, "no statement and no grant allows it"), settled)
+        return _Finding(
+            AccessDecision(False, "no policy statement or ACL grant allows it"), conclusive
+        )
     text = f"the {resource_type}'s access control list grants {grant.permission} to {grant.grantee}"
-    return _Finding(AccessDecision(True, text), settled)
+    return _Finding(AccessDecision(True, text), conclusive)
 
 
 def principal_context(principal: Principal) -> dict[str, Sequence[str]]:

@@ -69,7 +69,7 @@ def evaluate(
             return IdentityPolicyResult(
                 permitted=False, denying=denying.label, reads_tags=reads_tags
             )
-        allowing = policy.allowing(principal, action, resource, context, by_role=False)
+        allowing = policy.allowing(principal, action, resource, context, uses_account_grants=False)
         permitted &= allowing is not None
     return IdentityPolicyResult(permitted=permitted, reads_tags=reads_tags)
 
@@ -95,5 +95,7 @@ def may_assume(
         permitted = identity_result.permitted
     if trust_policy.denying(principal, ASSUME_ROLE, role, context) is not None:
         return False
-    allowing = trust_policy.allowing(principal, ASSUME_ROLE, role, context, by_role=permitted)
+    allowing = trust_policy.allowing(
+        principal, ASSUME_ROLE, role, context, uses_account_grants=permitted
+    )
     return allowing is not None and (permitted or principal.account == owner)

@@ -110,11 +110,11 @@ class Policy(NamedTuple):
         resource: str,
         context: Context,
         *,
-        by_role: bool,
+        uses_account_grants: bool,
     ) -> Statement | None:
         """Return the statement that allows the request, if any.
 
-        `by_role` means that the principal may use grants made to its account.
+        `uses_account_grants` means that the principal may use grants made to its account.
         """
         for statement in self.statements:
             principals = statement.principals
@@ -122,7 +122,7 @@ class Policy(NamedTuple):
                 statement.allows
                 and (
                     principals.matches_identity(principal)
-                    or (by_role and principals.matches_account(principal))
+                    or (uses_account_grants and principals.matches_account(principal))
                 )
                 and statement.covers(action, resource, context)
             ):
@@ -326,7 +326,7 @@ def _parse_statement(
         effect == "Allow",
         _parse_principals(principals, subject.principal_ids),
         not_principals,
-        _parse_actions(_string_list(action_names, "Action"), resource_types, but=not_actions),
+        _parse_actions(_string_list(action_names, "Action"), resource_types, negated=not_actions),
         patterns,
         not_resources,
         _parse_conditions(raw_statement.get("Condition", {}), variables=variables),
@@ -486,17 +486,19 @@ def _resource_types(patterns: Sequence[Template], subject: _Subject) -> set[str]
     }
 
 
-def _parse_actions(names: Sequence[str], resource_types: set[str], *, but: bool) -> frozenset[str]:
+def _parse_actions(
+    names: Sequence[str], resource_types: set[str], *, negated: bool
+) -> frozenset[str]:
     matched_actions: frozenset[str] = frozenset()
     for name in names:
         matching = matching_actions(name)
         if not matching:
             raise malformed(f"Policy has invalid action: {_excerpt(name)}")
-        if not (but or any(ALL_ACTIONS[action] in resource_types for action in matching)):
+        if not (negated or any(ALL_ACTIONS[action] in resource_types for action in matching)):
             text = f"Action does not apply to any resource(s) in statement: {_excerpt(name)}"
             raise malformed(text)
         matched_actions |= matching
-    return frozenset(ALL_ACTIONS) - matched_actions if but else matched_actions
+    return frozenset(ALL_ACTIONS) - matched_actions if negated else matched_actions
 
 
 def _parse_conditions(element: Any, *, variables: bool) -> tuple[Condition, ...]:

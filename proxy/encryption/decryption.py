@@ -6,19 +6,64 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 
 import msgspec
 
-from core.errors import Corrupt
+from core.errors import Corrupt, Refused
 from proxy.encryption import chunks
 from proxy.encryption.chunks import (
     ChunkRead,
 )
 from proxy.encryption.envelope import (
+    CUSTOMER,
     DataKey,
     EncryptionEnvelope,
+    envelope_of,
 )
+from proxy.encryption.key_wrapper import KeyWrapper
+from proxy.encryption.view import View
 from store.contract import Store
 from store.record import (
     StoredObject,
 )
+
+
+async def to_plaintext(
+    wrapper: KeyWrapper,
+    view: View,
+    stored: StoredObject,
+    key: DataKey | None = None,
+    *,
+    is_read: bool = False,
+) -> StoredObject:
+    """Convert an encrypted object to its plaintext view.
+
+    If the key is unavailable, the inline body is omitted. With `is_read`, an unusable
+    server-side key raises instead, because the MD5 cannot be shown.
+    """
+    key_envelope = envelope_of(stored.record.attributes)
+    assert key_envelope is not None
+    size, inline, etag = key_envelope.layout.size, b"", stored.record.etag
+    can_decrypt = key_envelope.kind != CUSTOMER or bool(view.sse.read_key)
+    if key is None and can_decrypt and (stored.inline or key_envelope.hidden or view.shows_md5):
+        try:
+            key = await wrapper.data_key(stored.where, key_envelope, view.sse.read_key)
+        except Refused:  # The key is disabled or wrong. A later read reports the error.
+            if is_read and key_envelope.kind != CUSTOMER:
+                raise
+    if key is not None:
+        if stored.inline:
+            plan = chunks.plan_read(key_envelope.layout, key.key, 0, size)
+            inline = b"".join(decrypt_all(plan.pieces, stored.inline))
+        if view.shows_md5 and key_envelope.method.is_opaque and len(etag) == 2 * len(key.md5):
+            etag = key.md5.hex()  # Entity tags of manifests and links are longer.
+    attributes = stored.record.attributes
+    if key_envelope.hidden and key is not None:
+        attributes = {
+            **attributes,
+            **await wrapper.hidden_attributes(stored.where, key_envelope),
+        }
+    record = msgspec.structs.replace(
+        stored.record, body_size=size, etag=etag, attributes=attributes
+    )
+    return stored._replace(record=record, inline=inline)
 
 
 async def decrypt_range(

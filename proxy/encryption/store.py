@@ -13,8 +13,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 
-import msgspec
-
 from core.env import Buffer, Env
 from core.errors import Refused
 from proxy.encryption import chunks, envelope
@@ -23,7 +21,7 @@ from proxy.encryption.chunks import (
     DATA_KEY_BYTES,
     layout_of,
 )
-from proxy.encryption.decryption import decrypt_all, decrypt_range, with_ciphertext_size
+from proxy.encryption.decryption import decrypt_range, to_plaintext, with_ciphertext_size
 from proxy.encryption.drafts import (
     PART_NUMBER_BYTES,
     copy_draft,
@@ -86,6 +84,7 @@ class EncryptedStore:
         self._view = view
         self._sse, self._part, self._shows_md5 = view
         self._draft = partial(encrypted_draft, env, shows_md5=view.shows_md5)
+        self._to_plaintext = partial(to_plaintext, self._wrapper, view)
         # Operations without a body are delegated directly.
         self.get_account = store.get_account
         self.account_attributes = store.account_attributes
@@ -170,45 +169,6 @@ class EncryptedStore:
             return stored
         return await self._to_plaintext(stored, is_read=self._shows_md5)
 
-    async def _to_plaintext(
-        self, stored: StoredObject, key: DataKey | None = None, *, is_read: bool = False
-    ) -> StoredObject:
-        """Convert an encrypted object to its plaintext view.
-
-        If the key is unavailable, the inline body is omitted. With `is_read`, an unusable
-        server-side key raises instead, because the MD5 cannot be shown.
-        """
-        key_envelope = envelope_of(stored.record.attributes)
-        assert key_envelope is not None
-        size, inline, etag = key_envelope.layout.size, b"", stored.record.etag
-        can_decrypt = key_envelope.kind != CUSTOMER or bool(self._sse.read_key)
-        if (
-            key is None
-            and can_decrypt
-            and (stored.inline or key_envelope.hidden or self._shows_md5)
-        ):
-            try:
-                key = await self._wrapper.data_key(stored.where, key_envelope, self._sse.read_key)
-            except Refused:  # The key is disabled or wrong. A later read reports the error.
-                if is_read and key_envelope.kind != CUSTOMER:
-                    raise
-        if key is not None:
-            if stored.inline:
-                plan = chunks.plan_read(key_envelope.layout, key.key, 0, size)
-                inline = b"".join(decrypt_all(plan.pieces, stored.inline))
-            if self._shows_md5 and key_envelope.method.is_opaque and len(etag) == 2 * len(key.md5):
-                etag = key.md5.hex()  # Entity tags of manifests and links are longer.
-        attributes = stored.record.attributes
-        if key_envelope.hidden and key is not None:
-            attributes = {
-                **attributes,
-                **await self._wrapper.hidden_attributes(stored.where, key_envelope),
-            }
-        record = msgspec.structs.replace(
-            stored.record, body_size=size, etag=etag, attributes=attributes
-        )
-        return stored._replace(record=record, inline=inline)
-
     def read(
         self, stored_object: StoredObject, start: int = 0, length: int | None = None
     ) -> AsyncIterator[bytes]:
@@ -272,7 +232,7 @@ class EncryptedStore:
         if default is not None and default.blocks_customer_keys and method.kind == CUSTOMER:
             raise Refused(
                 "CustomerKeyBlocked",
-                "The bucket accepts no objects encrypted with customer-provided keys.",
+                "The bucket does not accept objects encrypted with customer-provided keys.",
             )
         return method
 

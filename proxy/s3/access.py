@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping
 
 from core.http.server import Response, header_text
-from proxy.access import acl as lists
+from proxy.access import acl as access_acl
 from proxy.access import ownership, policy, public_access_block
 from proxy.access.acl import Grants
 from proxy.access.ownership import FOREIGN_ATTRIBUTE
@@ -138,10 +138,10 @@ async def get_object_acl(call: Call) -> Response:
 def _acl_response(
     call: Call, bucket: Mapping[str, str], resource: Mapping[str, str], owner: str
 ) -> Response:
-    text = resource.get(lists.ATTRIBUTE) if ownership.has_acls(bucket) else None
-    grants = lists.private(owner) if text is None else lists.decode(text)
+    text = resource.get(access_acl.ATTRIBUTE) if ownership.has_acls(bucket) else None
+    grants = access_acl.private(owner) if text is None else access_acl.decode(text)
     if public_access_block_of(bucket).ignore_acls:
-        grants = lists.without_public(grants)
+        grants = access_acl.without_public(grants)
     return xml_response(
         acl.render(grants, owner, call.identity.user if owner == call.identity.account else "")
     )
@@ -152,9 +152,9 @@ async def put_bucket_acl(call: Call) -> Response:
     bucket = await _bucket_attributes(call)
     grants = await _requested_grants(call, call.account)
     _check_grants(bucket, grants, call.account)
-    foreign = lists.grants_to_others(grants, call.account, lists.WRITE)
+    foreign = access_acl.grants_to_others(grants, call.account, access_acl.WRITE)
     await _update_bucket(
-        call, {lists.ATTRIBUTE: lists.to_attribute(grants, call.account)}, foreign=foreign
+        call, {access_acl.ATTRIBUTE: access_acl.to_attribute(grants, call.account)}, foreign=foreign
     )
     return Response(200)
 
@@ -167,16 +167,18 @@ async def put_object_acl(call: Call) -> Response:
     owner = ownership.owner_of(bucket, call.account, object_)
     grants = await _requested_grants(call, owner)
     _check_grants(bucket, grants, owner)
-    acl_attribute = lists.to_attribute(grants, owner)
+    acl_attribute = access_acl.to_attribute(grants, owner)
 
     def change(record: ObjectRecord) -> Draft:
         reauthorize(call, record)
         if ownership.owner_of(bucket, call.account, record.attributes) != owner:
             raise S3Error("OperationAborted")
-        attributes = {k: v for k, v in record.attributes.items() if k != lists.ATTRIBUTE}
+        attributes = {k: v for k, v in record.attributes.items() if k != access_acl.ATTRIBUTE}
         return metadata.redraft(
             record,
-            attributes if acl_attribute is None else attributes | {lists.ATTRIBUTE: acl_attribute},
+            attributes
+            if acl_attribute is None
+            else attributes | {access_acl.ATTRIBUTE: acl_attribute},
         )
 
     await call.store.update_object(call.where, change, touch=False, version_id=version_id)
@@ -203,9 +205,9 @@ async def _document(call: Call) -> Node:
 
 def _check_grants(bucket: Mapping[str, str], grants: Grants, owner: str) -> None:
     """Reject a non-private ACL if ACLs are disabled, and a public ACL if those are blocked."""
-    if not ownership.has_acls(bucket) and grants != lists.private(owner):
+    if not ownership.has_acls(bucket) and grants != access_acl.private(owner):
         raise S3Error("AccessControlListNotSupported")
-    if public_access_block_of(bucket).block_acls and lists.is_public(grants):
+    if public_access_block_of(bucket).block_acls and access_acl.is_public(grants):
         raise S3Error(
             "AccessDenied", "The bucket's public access block does not allow public ACLs."
         )
@@ -219,7 +221,7 @@ def new_object_attributes(call: Call, headers: Mapping[bytes, bytes]) -> dict[st
     owner, bucket, identity = call.account, call.bucket_attributes, call.identity
     result: dict[str, str] = {}
     if identity.account != owner and not identity.admin:
-        full_control = acl.canned_of(headers) == lists.BUCKET_OWNER_FULL_CONTROL
+        full_control = acl.canned_of(headers) == access_acl.BUCKET_OWNER_FULL_CONTROL
         owner = ownership.owner_of_new_object(
             identity.principal, bucket, owner, full_control=full_control
         )
@@ -228,10 +230,10 @@ def new_object_attributes(call: Call, headers: Mapping[bytes, bytes]) -> dict[st
     if not acl.has_headers(headers):
         return result
     grants = acl.parse_headers(headers, owner, call.account)
-    acl_attribute = lists.to_attribute(grants, owner)
+    acl_attribute = access_acl.to_attribute(grants, owner)
     if acl_attribute is not None:
         _check_grants(bucket, grants, owner)
-        result[lists.ATTRIBUTE] = acl_attribute
+        result[access_acl.ATTRIBUTE] = acl_attribute
         check_new_object_acl(call, result)
     return result
 
@@ -251,18 +253,18 @@ def new_bucket_attributes(headers: Mapping[bytes, bytes], account: str) -> dict[
         result[ownership.ATTRIBUTE] = setting
     if acl.has_headers(headers):
         grants = acl.parse_headers(headers, account, account)
-        acl_attribute = lists.to_attribute(grants, account)
+        acl_attribute = access_acl.to_attribute(grants, account)
         if acl_attribute is not None:
             _check_ownership(result, grants, account)
-            result[lists.ATTRIBUTE] = acl_attribute
-        if lists.grants_to_others(grants, account, lists.WRITE):
+            result[access_acl.ATTRIBUTE] = acl_attribute
+        if access_acl.grants_to_others(grants, account, access_acl.WRITE):
             result[FOREIGN_ATTRIBUTE] = "1"
     return result
 
 
 def _check_ownership(bucket: Mapping[str, str], grants: Grants, account: str) -> None:
     """Reject disabling ACLs while the bucket's ACL grants access to others."""
-    if not ownership.has_acls(bucket) and lists.grants_to_others(grants, account):
+    if not ownership.has_acls(bucket) and access_acl.grants_to_others(grants, account):
         raise S3Error("InvalidBucketAclWithObjectOwnership")
 
 
@@ -289,7 +291,7 @@ async def put_bucket_ownership_controls(call: Call) -> Response:
     setting = None if rule is None else rule.only("ObjectOwnership").value("ObjectOwnership")
     if setting not in ownership.SETTINGS or len(node.children) != 1:
         raise S3Error("MalformedXML")
-    grants = lists.decode(bucket.get(lists.ATTRIBUTE, ""))
+    grants = access_acl.decode(bucket.get(access_acl.ATTRIBUTE, ""))
     _check_ownership({ownership.ATTRIBUTE: setting}, grants, call.account)
     await _update_bucket(call, {ownership.ATTRIBUTE: setting})
     return Response(200)

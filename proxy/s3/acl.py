@@ -59,7 +59,7 @@ def parse_headers(headers: Mapping[bytes, bytes], owner: str, bucket_owner: str)
         raise not_implemented(CANNED_HEADER.decode())
     grants = acl.canned(name, owner, bucket_owner)
     if grants is None:
-        raise invalid_argument("x-amz-acl", name, "The canned ACL is not known.")
+        raise invalid_argument("x-amz-acl", name, "Unknown canned ACL.")
     return grants
 
 

@@ -160,26 +160,30 @@ class Call:
         *,
         size_max: int = DOCUMENT_BYTES_MAX,
         elements_max: int = ELEMENTS_MAX,
-        announced: bool = True,
+        use_checksum_headers: bool = True,
     ) -> Node:
         """Read and parse the request's XML body.
 
-        `announced` means that the checksums in the headers describe this body.
+        `use_checksum_headers` means that the checksums in the headers describe this body.
 
         Raises:
             S3Error: The XML is missing or malformed, or a digest does not match.
         """
-        data = await self.read_body(size_max=size_max, announced=announced)
+        data = await self.read_body(size_max=size_max, use_checksum_headers=use_checksum_headers)
         if not data.strip():
             raise S3Error("MissingRequestBodyError")
         return parse(data, root, elements_max=elements_max)
 
     async def read_body(
-        self, *, size_max: int = DOCUMENT_BYTES_MAX, announced: bool = True
+        self, *, size_max: int = DOCUMENT_BYTES_MAX, use_checksum_headers: bool = True
     ) -> bytes:
         """Read the raw request body, checking its digests as `document` does."""
         payload = Payload(
-            self.body, self.headers, self.verified, size_max=size_max, announced=announced
+            self.body,
+            self.headers,
+            self.verified,
+            size_max=size_max,
+            use_checksum_headers=use_checksum_headers,
         )
         return await payload.read_document()
 

@@ -46,7 +46,12 @@ class Decoder:
     """Decoder for one body. `length` is x-amz-decoded-content-length in bytes."""
 
     def __init__(
-        self, mode: str, length: int, *, chain: SignatureChain | None, announced: frozenset[str]
+        self,
+        mode: str,
+        length: int,
+        *,
+        chain: SignatureChain | None,
+        declared_trailers: frozenset[str],
     ) -> None:
         assert mode in MODES
         assert (chain is not None) == (mode != UNSIGNED_TRAILER)
@@ -54,7 +59,7 @@ class Decoder:
         self._chain = chain
         self._previous = "" if chain is None else chain.seed
         self._with_trailer = mode != SIGNED
-        self._declared_trailers = announced
+        self._declared_trailers = declared_trailers
         self._remaining = length  # Decoded bytes still expected.
         self._state = HEAD
         self._line = bytearray()

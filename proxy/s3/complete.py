@@ -63,7 +63,7 @@ async def complete_upload(call: Call) -> Response:
         "CompleteMultipartUpload",
         size_max=DOCUMENT_BYTES_MAX,
         elements_max=ELEMENTS_MAX,
-        announced=False,
+        use_checksum_headers=False,
     )
     requested_parts = parse_part_list(node)
     upload_id = call.query.get("uploadId", "")
@@ -261,7 +261,7 @@ async def _open_parts(call: Call, parts: Sequence[Part]) -> list[StoredObject]:
         return await call.store.get_object(call.name_of(part.record_name, PARTS))
 
     try:
-        pieces = await map_concurrently(parts, work, at_once=CONCURRENT_MAX)
+        pieces = await map_concurrently(parts, work, concurrency=CONCURRENT_MAX)
     except NotFound:
         raise no_such_upload(call.query["uploadId"]) from None
     count = sum(piece.record.extent_count for piece in pieces)

@@ -85,7 +85,7 @@ async def _delete_all(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
     async def work(group: list[Entry]) -> Iterator[Outcome]:
         return iter(await _delete_key(call, group))
 
-    results = await map_concurrently(list(by_key.values()), work, at_once=CONCURRENT_MAX)
+    results = await map_concurrently(list(by_key.values()), work, concurrency=CONCURRENT_MAX)
     outcomes = dict(zip(by_key, results, strict=True))
     return [next(outcomes[entry.key]) for entry in entries]
 

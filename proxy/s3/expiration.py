@@ -97,8 +97,8 @@ class LifecycleWorker:
     """The lifecycle worker for one store.
 
     `day_us` is the length of a rule's day, which tests shorten. `classes` maps storage classes to
-    their storage policies. `take` throttles rewrites by waiting until the given number of bytes may
-    be written.
+    their storage policies. `throttle` throttles rewrites by waiting until the given number of bytes
+    may be written.
     """
 
     def __init__(
@@ -108,14 +108,14 @@ class LifecycleWorker:
         *,
         day_us: int = DAY_US,
         classes: PolicyByClass = MappingProxyType({}),
-        take: Callable[[int], Awaitable[None]] = _unthrottled,
+        throttle: Callable[[int], Awaitable[None]] = _unthrottled,
     ) -> None:
         self._env = env
         self._store = store
         self._quotas = Quotas(store)
         self._day_us = day_us
         self._classes = classes
-        self._throttle = take
+        self._throttle = throttle
         self.done = LifecycleCounts()
         self._needs_retry = False  # An action in the current bucket failed and must be retried.
 
@@ -215,7 +215,8 @@ class LifecycleWorker:
         def check(record: ObjectRecord | None) -> None:
             if record is not None and record.modified_us + REGISTRATION_GRACE_US > now_us:
                 raise PreconditionFailed(
-                    "NoteIsYoung", "its lifecycle rules may still be being written"
+                    "NoteIsYoung",
+                    "a write of the bucket's lifecycle rules may still be in progress",
                 )
 
         with contextlib.suppress(NotFound, PreconditionFailed):
@@ -226,13 +227,13 @@ class LifecycleWorker:
     async def _save_progress(self, where: ObjectName, etag: str, change: dict[str, str]) -> None:
         """Save progress in a registration, unless new rules have replaced the registration."""
 
-        def noted(record: ObjectRecord) -> Draft:
+        def with_progress(record: ObjectRecord) -> Draft:
             if record.etag != etag:
                 raise PreconditionFailed("NewNote", "the rules have changed")
             return Draft(record.content_type, record.attributes | change, etag=record.etag)
 
         with contextlib.suppress(NotFound, PreconditionFailed):
-            await self._store.update_object(where, noted)
+            await self._store.update_object(where, with_progress)
 
     async def _page(
         self, account: str, bucket: str, space: str, marker: str, rules: Sequence[Rule]
@@ -283,14 +284,14 @@ class LifecycleWorker:
             results = await map_concurrently(
                 abandoned,
                 lambda row: self._abort(account, bucket, row, now_us),
-                at_once=CONCURRENCY,
+                concurrency=CONCURRENCY,
             )
             counts = LifecycleCounts(uploads=sum(results))
         elif space == VERSIONS:
             pruned = await map_concurrently(
                 [row.name for row in page],
                 lambda name: self._prune(account, bucket, name, now_us),
-                at_once=CONCURRENCY,
+                concurrency=CONCURRENCY,
             )
             counts = sum(pruned, LifecycleCounts())
         else:
@@ -298,7 +299,7 @@ class LifecycleWorker:
             results = await map_concurrently(
                 due,
                 lambda name: self._delete(account, bucket, name, now_us),
-                at_once=CONCURRENCY,
+                concurrency=CONCURRENCY,
             )
             deleted = {name for name, is_gone in zip(due, results, strict=True) if is_gone}
             movable = [
@@ -309,7 +310,7 @@ class LifecycleWorker:
             moved = await map_concurrently(
                 movable,
                 lambda name: self._move(account, bucket, name, now_us),
-                at_once=MOVE_CONCURRENCY,
+                concurrency=MOVE_CONCURRENCY,
             )
             counts = LifecycleCounts(objects=sum(results), moved=sum(moved))
         self.done += counts

@@ -8,7 +8,7 @@ from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
 from proxy.s3.sigv4 import UNSIGNED_PAYLOAD
 from proxy.s3.versioning import version_of
-from store import object_lock as rules
+from store import object_lock as store_lock
 from store.record import ObjectRecord
 
 CHECKSUM_REQUIRED = (
@@ -26,7 +26,7 @@ async def requested_lock(call: Call, *, needs_checksum: bool = False) -> dict[st
     Raises:
         S3Error: InvalidArgument, InvalidRequest or AccessDenied.
     """
-    bucket = rules.bucket_lock(call.bucket_attributes)
+    bucket = store_lock.bucket_lock(call.bucket_attributes)
     attributes = lock.parse_headers(call.headers, call.env.wall_us())
     if bucket is None:
         if attributes:
@@ -34,7 +34,10 @@ async def requested_lock(call: Call, *, needs_checksum: bool = False) -> dict[st
         return {}
     if needs_checksum and attributes and not _has_checksum(call):
         raise S3Error("InvalidRequest", CHECKSUM_REQUIRED)
-    for key, action in ((rules.MODE, "PutObjectRetention"), (rules.HOLD, "PutObjectLegalHold")):
+    for key, action in (
+        (store_lock.MODE, "PutObjectRetention"),
+        (store_lock.HOLD, "PutObjectLegalHold"),
+    ):
         if key in attributes:
             await require_addressed(call, f"s3:{action}")
     return attributes
@@ -51,11 +54,15 @@ async def response_headers(call: Call, record: ObjectRecord) -> list[tuple[str, 
     """Return a version's retention and legal hold headers that the caller may read."""
     attributes, version_id = record.attributes, version_of(call.query)
     headers = []
-    if rules.MODE in attributes and await is_allowed(call, "s3:GetObjectRetention", version_id):
+    if store_lock.MODE in attributes and await is_allowed(
+        call, "s3:GetObjectRetention", version_id
+    ):
         headers = [
-            (lock.MODE_HEADER, attributes[rules.MODE]),
-            (lock.UNTIL_HEADER, lock.format_retain_until(attributes[rules.UNTIL])),
+            (lock.MODE_HEADER, attributes[store_lock.MODE]),
+            (lock.UNTIL_HEADER, lock.format_retain_until(attributes[store_lock.UNTIL])),
         ]
-    if rules.HOLD in attributes and await is_allowed(call, "s3:GetObjectLegalHold", version_id):
-        headers.append((lock.HOLD_HEADER, attributes[rules.HOLD]))
+    if store_lock.HOLD in attributes and await is_allowed(
+        call, "s3:GetObjectLegalHold", version_id
+    ):
+        headers.append((lock.HOLD_HEADER, attributes[store_lock.HOLD]))
     return headers

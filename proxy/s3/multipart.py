@@ -315,7 +315,7 @@ async def delete_upload(
     for start in range(0, len(adopted_names), DISCARD_BATCH_MAX):
         await _discard_parts(call, adopted_names[start : start + DISCARD_BATCH_MAX])
     await map_concurrently(
-        [row for row in rows if row.name not in used_parts], work, at_once=CONCURRENT_MAX
+        [row for row in rows if row.name not in used_parts], work, concurrency=CONCURRENT_MAX
     )
     try:
         await call.store.delete_object(upload_object.where, check=same)

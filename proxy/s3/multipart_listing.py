@@ -133,7 +133,7 @@ async def list_uploads(call: Call) -> Response:
         )
 
     uploads = await map_concurrently(
-        [row for row in rows if row.upload_id], render, at_once=CONCURRENT_MAX
+        [row for row in rows if row.upload_id], render, concurrency=CONCURRENT_MAX
     )
     next_markers_xml = ""
     if truncated:

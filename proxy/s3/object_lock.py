@@ -11,7 +11,7 @@ from proxy.s3.metadata import redraft
 from proxy.s3.object import may_bypass
 from proxy.s3.source import read_object
 from proxy.s3.versioning import version_of
-from store import object_lock as rules
+from store import object_lock as store_lock
 from store.record import Draft, ObjectRecord
 from store.versions import ATTRIBUTE, ENABLED
 
@@ -19,7 +19,7 @@ from store.versions import ATTRIBUTE, ENABLED
 async def get_object_lock_configuration(call: Call) -> Response:
     """Handle GetObjectLockConfiguration."""
     record = await call.store.get_container(call.account, call.bucket)
-    bucket_lock = rules.bucket_lock(record.attributes)
+    bucket_lock = store_lock.bucket_lock(record.attributes)
     if bucket_lock is None:
         error_fields = (("BucketName", call.bucket),)
         raise S3Error("ObjectLockConfigurationNotFoundError", fields=error_fields)
@@ -38,7 +38,7 @@ async def put_object_lock_configuration(call: Call) -> Response:
             "InvalidBucketState",
             "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration",
         )
-    change = {rules.BUCKET: rules.bucket_attribute(bucket_lock)}
+    change = {store_lock.BUCKET: store_lock.bucket_attribute(bucket_lock)}
     await call.store.update_container(call.account, call.bucket, change)
     return Response(200)
 
@@ -64,7 +64,7 @@ async def put_object_retention(call: Call) -> Response:
         lambda lock_attributes: lock.condition_values(lock_attributes, now_us),
     )
     bypass = await may_bypass(call, version_of(call.query))
-    return await _replace_lock(call, (rules.MODE, rules.UNTIL), retention, bypass=bypass)
+    return await _replace_lock(call, (store_lock.MODE, store_lock.UNTIL), retention, bypass=bypass)
 
 
 async def get_object_legal_hold(call: Call) -> Response:
@@ -78,7 +78,7 @@ async def put_object_legal_hold(call: Call) -> Response:
     """Handle PutObjectLegalHold."""
 
     async def read() -> dict[str, str]:
-        return {rules.HOLD: lock.parse_hold(await call.read_document("LegalHold"))}
+        return {store_lock.HOLD: lock.parse_hold(await call.read_document("LegalHold"))}
 
     legal_hold = await authorize_with_body(
         call,
@@ -86,11 +86,11 @@ async def put_object_legal_hold(call: Call) -> Response:
         read(),
         lambda lock_attributes: lock.condition_values(lock_attributes, 0),
     )
-    return await _replace_lock(call, (rules.HOLD,), legal_hold)
+    return await _replace_lock(call, (store_lock.HOLD,), legal_hold)
 
 
 def _require_object_lock(call: Call) -> None:
-    if rules.BUCKET not in call.bucket_attributes:
+    if store_lock.BUCKET not in call.bucket_attributes:
         raise S3Error("InvalidRequest", "Bucket is missing Object Lock Configuration")
 
 

@@ -32,8 +32,8 @@ class Payload:
     `size` is its decoded length in bytes, or None if unknown.
 
     The constructor raises S3Error for contradictory headers. The `algorithm` checksum is computed
-    even if the client sent no value, as for a part of a checksummed upload. If `announced` is
-    False, the checksum headers do not describe this body.
+    even if the client sent no value, as for a part of a checksummed upload. If
+    `use_checksum_headers` is False, the checksum headers do not describe this body.
     """
 
     __slots__ = (
@@ -50,14 +50,14 @@ class Payload:
         *,
         algorithm: Algorithm | None = None,
         size_max: int = PUT_BYTES_MAX,
-        announced: bool = True,
+        use_checksum_headers: bool = True,
     ) -> None:
         self._body = body
         self._verified = verified
         self._size_max = size_max
         self._decoder: chunked.Decoder | None = None
         self._sha256: str | None = None
-        self._announced = checksum.requested_checksum(headers) if announced else None
+        self._announced = checksum.requested_checksum(headers) if use_checksum_headers else None
         self.algorithm = algorithm if self._announced is None else self._announced.algorithm
         self._value = ""
         self._hasher: Hasher | None = None
@@ -88,16 +88,18 @@ class Payload:
     def _init_decoder(self, mode: str, headers: Mapping[bytes, bytes]) -> None:
         """Set up the aws-chunked decoder."""
         self.size = chunked.decoded_length(headers.get(b"x-amz-decoded-content-length"))
-        announced: frozenset[str] = frozenset()
+        declared_trailers: frozenset[str] = frozenset()
         if self._announced is not None and self._announced.trailing:
-            announced = frozenset({self._announced.algorithm.header})
+            declared_trailers = frozenset({self._announced.algorithm.header})
         chain = None
         if mode != chunked.UNSIGNED_TRAILER:
             signed = self._verified.signed
             chain = chunked.SignatureChain(
                 self._verified.key, signed.timestamp, signed.scope.text, signed.signature
             )
-        self._decoder = chunked.Decoder(mode, self.size, chain=chain, announced=announced)
+        self._decoder = chunked.Decoder(
+            mode, self.size, chain=chain, declared_trailers=declared_trailers
+        )
 
     def limit_size(self, remaining: int | None) -> None:
         """Limit the stream to the remaining quota, for bodies of unknown length."""

@@ -298,7 +298,8 @@ def _render_rule(rule: Rule) -> str:
         condition += element("KeyPrefixEquals", rule.prefix)
     if condition:
         condition = f"<Condition>{condition}</Condition>"
-    return f"<RoutingRule>{condition}<Redirect>{_render_redirect(rule.redirect)}</Redirect></RoutingRule>"
+    redirect = _render_redirect(rule.redirect)
+    return f"<RoutingRule>{condition}<Redirect>{redirect}</Redirect></RoutingRule>"
 
 
 def _render_redirect(redirect: Redirect) -> str:

@@ -31,7 +31,7 @@ def _quality(parameters: list[str]) -> float:
             raise ValueError(f"bad parameter {parameter!r}")
         if name == "q":
             if quality is not None:
-                raise ValueError("two qualities")
+                raise ValueError("more than one q parameter")
             quality = float(value)
     return 1.0 if quality is None else quality
 

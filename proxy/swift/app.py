@@ -130,7 +130,9 @@ class SwiftApi:
         if path == "/healthcheck":
             if self._is_healthy():
                 return Response(200, [TEXT], b"OK")
-            return Response(503, [TEXT, ("Retry-After", "1")], b"too few storage devices answer")
+            return Response(
+                503, [TEXT, ("Retry-After", "1")], b"too few storage devices are reachable"
+            )
         if path in {"/v1", "/v1.0"}:
             raise SwiftError(412, "Bad URL", html=True)
         raise SwiftError(404)

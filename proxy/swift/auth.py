@@ -100,7 +100,7 @@ class SwiftAuth:
             return
         try:
             call.identity = await self._authenticator.identify(raw.decode("latin-1"))
-            if call.identity.covers is not None:
+            if call.identity.access_rules_allow is not None:
                 check_access_rules(call, call.where, call.method)
         except Refused:
             raise unauthorized(call.account) from None
@@ -150,11 +150,11 @@ def check_access_rules(call: Call, where: ObjectName, method: str) -> None:
     Raises:
         SwiftError: 401 or 403.
     """
-    if call.identity is None or call.identity.covers is None:
+    if call.identity is None or call.identity.access_rules_allow is None:
         return
-    covers = call.identity.covers
+    access_rules_allow = call.identity.access_rules_allow
     path = "/".join(("/v1", *filter(None, (where.account, where.container, where.name))))
-    if not covers(method, path) and not covers(method, quoted(path)):
+    if not access_rules_allow(method, path) and not access_rules_allow(method, quoted(path)):
         raise denied(call)
 
 

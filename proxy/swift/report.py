@@ -66,24 +66,24 @@ async def report_response(
     root: str,
     operation: Coroutine[Any, Any, Report],
     *,
-    at_once: bool = False,
+    immediately: bool = False,
 ) -> Response:
     """Return a response with the report of `operation`, after heartbeats if it is slow.
 
     Nothing is sent before the first heartbeat, so a client that waits for `100 Continue` can still
-    send its body. The response is always chunked, as clients expect. With `at_once`, it starts
+    send its body. The response is always chunked, as clients expect. With `immediately`, it starts
     immediately.
     """
     content_type = report_type(accept)
     head = [("Content-Type", content_type)]
     task = asyncio.get_running_loop().create_task(run_to_report(operation))
     try:
-        done, _ = await asyncio.wait({task}, timeout=0 if at_once else HEARTBEAT_S)
+        done, _ = await asyncio.wait({task}, timeout=0 if immediately else HEARTBEAT_S)
     except asyncio.CancelledError:
         task.cancel()
         raise
     declaration = XML_HEAD if content_type.endswith("/xml") else b""
-    if done and not at_once:
+    if done and not immediately:
         fields, errors = task.result()
         return Response(
             status, head, _single_chunk(declaration + render(content_type, root, fields, errors))

@@ -75,7 +75,9 @@ async def store(
     content_type = report_type(call.header(b"accept"))
     if is_true(call.params.get("heartbeat")):
         operation = _store_and_report(call, items, base_draft, expected_etag)
-        return await report_response(call.header(b"accept"), 202, "upload", operation, at_once=True)
+        return await report_response(
+            call.header(b"accept"), 202, "upload", operation, immediately=True
+        )
     segments, problems = await resolve_segments(call, items)
     if problems:
         return Response(

@@ -106,15 +106,15 @@ def _subrequest(call: Call, target: Target, params: Mapping[str, str]) -> Call:
     return subrequest
 
 
-async def _serve_page(call: Call, name: str, *, whole: bool = False) -> Response | None:
+async def _serve_page(call: Call, name: str, *, unconditional: bool = False) -> Response | None:
     """Serve an object of the container, or return None if it is missing.
 
-    With `whole`, the request's conditions and ranges are ignored.
+    With `unconditional`, the request's conditions and ranges are ignored.
     """
     if call.signed_prefix is not None and not name.startswith(call.signed_prefix.prefix):
         return None
     subrequest = _subrequest(call, Target(call.account, call.container, name), EMPTY)
-    if whole:
+    if unconditional:
         subrequest.headers = {}
     await authorize_target(subrequest, subrequest.snapshot(), "GET")
     try:
@@ -157,7 +157,7 @@ async def _error_page(call: Call, settings: WebSettings, error: Refused) -> Resp
         raise error
     name = f"{status}{settings.error_suffix}"
     try:
-        page = await _serve_page(call, name, whole=True)
+        page = await _serve_page(call, name, unconditional=True)
     except Refused:
         page = None
     if page is None:

@@ -31,9 +31,9 @@ class AllowedStates(NamedTuple):
     def violation(self, actual: Content | None) -> str | None:
         """Return a description of the violation, or None if the content is allowed."""
         if actual is None:
-            return "is gone" if self.exists == MUST_EXIST else None
+            return "is missing" if self.exists == MUST_EXIST else None
         if self.exists == MUST_NOT_EXIST:
-            return "is there"
+            return "exists but must not"
         for content in self.history[self.low : self.high + 1]:
             if np.array_equal(content, actual):
                 return None

@@ -301,7 +301,7 @@ class Workload:
         content = await self._content(disk)
         violation = "is torn" if content is None else model.reset_to(content)
         if violation:
-            self.violations.append(f"after a take-over, volume {name} {violation}")
+            self.violations.append(f"after a takeover, volume {name} {violation}")
 
     async def _write_as_old_owner(self, name: str) -> None:
         """Keep writing through the old attachment during a takeover."""

@@ -215,7 +215,12 @@ def _rules(queries: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
 IDLE_RULES = {name: query for name, query in rules.STUCK.items() if "seen." not in query}
 IDLE_RULES["work"] += " WHERE kind != 'image.hash'"  # No request waits for image hashing.
 DURABILITY_RULES = _rules(
-    rules.WHEN_IDLE, ("lost", "forgotten", "volume made for a server that does not know it")
+    rules.WHEN_IDLE,
+    (
+        "lost",
+        "acknowledged delete lost",
+        "volume created for a server but not recorded as its disk",
+    ),
 )
 LEFTOVER_RULES = {
     **{

@@ -23,7 +23,7 @@ import msgspec
 
 from cli.object_client.clients import S3Client
 from core.errors import RingstackError, Unavailable
-from sim import linearizability as judge
+from sim import linearizability
 from sim.chaos.cluster import Health, LiveCluster
 from sim.chaos.faults import FaultInjector
 from sim.chaos.load import BUCKETS, Load, PhaseStats
@@ -106,7 +106,7 @@ class DurabilityCheck:
         await self._load.fill()
         load_task = asyncio.create_task(self._load.run())
         try:
-            await self._inject_fault(FaultInjector("none", "no trouble", lambda *_: None))
+            await self._inject_fault(FaultInjector("none", "no fault", lambda *_: None))
             for fault in faults:
                 await self._inject_fault(fault)
                 if load_task.done():
@@ -219,7 +219,7 @@ class DurabilityCheck:
         result.longest_write_s = round(stats.longest_write_s, 2)
         result.p50_ms = round(stats.quantile_ms(0.5), 1)
         result.p99_ms = round(stats.quantile_ms(0.99), 1)
-        verdict = judge.check(history.by_key().items())
+        verdict = linearizability.check(history.by_key().items())
         result.history = "valid" if verdict.valid else "INVALID"
         if verdict.undecided:
             result.history = "undecided"
@@ -291,8 +291,8 @@ def format_row(result: Result) -> str:
 
 
 HEADER = (
-    f"{'trouble':<26} {'ops':>6} {'failed':>6} {'read':>6} {'write':>6} {'p50':>7} {'p99':>7} "
-    f"{'whole':>6} {'read':>6}  {'history':<9} verdict\n"
+    f"{'fault':<26} {'ops':>6} {'failed':>6} {'read':>6} {'write':>6} {'p50':>7} {'p99':>7} "
+    f"{'repair':>6} {'read':>6}  {'history':<9} verdict\n"
     f"{'':<26} {'':>6} {'tries':>6} {'max s':>6} {'max s':>6} {'ms':>7} {'ms':>7} "
     f"{'s':>6} {'back':>6}"
 )
@@ -322,14 +322,14 @@ def create_policy_container(endpoints: Endpoints, container: str, policy: str) -
     response.read()
     token, storage = response.headers["X-Auth-Token"], response.headers["X-Storage-Url"]
     if not token:
-        raise Unavailable("NoLogin", f"log-in answered {response.status}")
+        raise Unavailable("NoLogin", f"authentication returned {response.status}")
     connection.request(
         "PUT",
         f"{urlsplit(storage).path}/{container}",
         headers={"X-Auth-Token": token, "X-Storage-Policy": policy},
     )
     if (status := connection.getresponse().status) not in {201, 202}:
-        raise Unavailable("NoContainer", f"making {container} answered {status}")
+        raise Unavailable("NoContainer", f"creating {container} returned {status}")
     connection.close()
 
 

@@ -185,14 +185,14 @@ FAULTS = (
     FaultInjector("partition", "partition, both ways", split),
     FaultInjector("partition", "partition, one way", one_way_partition),
     FaultInjector("clock", "clocks 5 min off", skew_clocks),
-    FaultInjector("disk-full", "a device full", fill_disk),
-    FaultInjector("slow", "a device slow", slow_disk),
+    FaultInjector("disk-full", "a full device", fill_disk),
+    FaultInjector("slow", "a slow device", slow_disk),
     FaultInjector("broken", "a device with I/O errors", break_disk),
     FaultInjector("bitrot", "flipped bits", inject_bit_rot, after_heal=scrub),
-    FaultInjector("wipe", "a device wiped", wipe),
+    FaultInjector("wipe", "a wiped device", wipe),
     FaultInjector("ring", "three nodes join", join_three),
     FaultInjector("ring", "a node leaves", remove_node),
     FaultInjector("ring", "weights change", change_weights),
-    FaultInjector("kill-all", "everything killed at once", kill_all, bounded=False),
+    FaultInjector("kill-all", "kill -9 of all nodes", kill_all, bounded=False),
 )
-KINDS = tuple(dict.fromkeys(trouble.kind for trouble in FAULTS))
+KINDS = tuple(dict.fromkeys(fault.kind for fault in FAULTS))

@@ -306,7 +306,7 @@ class Writer:
             if version != ABSENT and possible == {ABSENT}:
                 problem += ", which was deleted"
             self._load.violations.append(
-                f"{bucket}/{name}: {problem}; possible are {sorted(possible)}"
+                f"{bucket}/{name}: {problem}; expected one of {sorted(possible)}"
             )
         else:
             entry.observe(version, began)

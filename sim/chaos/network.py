@@ -112,8 +112,8 @@ class Network:
         for source in {source for source, _ in new_pairs}:
             lines = [
                 (
-                    f"neigh replace {self._ip_address(target)} lladdr {BLACKHOLE_MAC} nud permanent dev "
-                    f"{self._interface(source)}"
+                    f"neigh replace {self._ip_address(target)} lladdr {BLACKHOLE_MAC} "
+                    f"nud permanent dev {self._interface(source)}"
                 )
                 for origin, target in sorted(new_pairs)
                 if origin == source

@@ -145,7 +145,7 @@ class LiveNode:
         except subprocess.TimeoutExpired:
             process.kill()
             output, _ = process.communicate()
-            output += "took too long"
+            output += "timed out"
             process.returncode = 1
         if process.returncode:
             subcommand = " ".join(arguments[:3])

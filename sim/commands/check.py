@@ -24,13 +24,13 @@ from cli.cloud import compute_prerequisites
 from cli.cloud.check import cloud
 from cli.cloud.env import local_variables
 from cli.cloud.init_data_dir import install
-from cli.cloud.up import free_port, start
+from cli.cloud.ports import free_port
+from cli.cloud.up import start
 from core.installation import Installation
 from sim import history as h
-from sim import linearizability as judge
-from sim import versions
+from sim import linearizability, versions
 from sim.chaos import versions as live_versions
-from sim.chaos.faults import KINDS as TROUBLE_KINDS
+from sim.chaos.faults import KINDS as FAULT_KINDS
 from sim.chaos.nemesis import KINDS, PARTITION, LiveNemesis, Partition
 from sim.chaos.workload import CONTAINER, Endpoints, LiveClient
 from sim.commands.block_crash import block_crash
@@ -66,9 +66,9 @@ def parse_nemesis(_context: object, _option: object, value: str) -> tuple[str, .
 def parse_faults(_context: object, _option: object, value: str) -> tuple[str, ...]:
     """Parse a fault list such as `kill,partition`. `none` gives an empty tuple."""
     kinds = tuple(kind for kind in value.split(",") if kind and kind != "none")
-    unknown = [kind for kind in kinds if kind not in TROUBLE_KINDS]
+    unknown = [kind for kind in kinds if kind not in FAULT_KINDS]
     if unknown:
-        raise click.BadParameter(f"{unknown[0]!r} is not one of {', '.join(TROUBLE_KINDS)}, none")
+        raise click.BadParameter(f"{unknown[0]!r} is not one of {', '.join(FAULT_KINDS)}, none")
     return kinds
 
 
@@ -170,10 +170,10 @@ def run_on_nodes(directory: Path, count: int, options: LinearizabilityOptions) -
 @click.option("--objects", type=click.IntRange(10, 10_000_000), default=20_000, show_default=True)
 @click.option(
     "--nemesis",
-    default=",".join(TROUBLE_KINDS),
+    default=",".join(FAULT_KINDS),
     callback=parse_faults,
     metavar="LIST",
-    help=f"[default: all of {', '.join(TROUBLE_KINDS)}]",
+    help=f"[default: all of {', '.join(FAULT_KINDS)}]",
 )
 @click.option(
     "--hold",
@@ -192,8 +192,8 @@ def run_on_nodes(directory: Path, count: int, options: LinearizabilityOptions) -
     help="Timeout in seconds for one operation, including retries.",
 )
 @click.option(
-    "--whole",
-    "whole_s",
+    "--replication-timeout",
+    "replication_timeout_s",
     type=float,
     default=180.0,
     show_default=True,
@@ -211,7 +211,7 @@ def durable(
     nemesis: tuple[str, ...],
     hold_s: float,
     window_s: float,
-    whole_s: float,
+    replication_timeout_s: float,
     rate: float,
     seed: int,
     keep: bool,
@@ -222,7 +222,7 @@ def durable(
     from sim.chaos.faults import FAULTS
 
     options = durability.Options(
-        objects, seed, hold_s=hold_s, window_s=window_s, whole_s=whole_s, rate=rate
+        objects, seed, hold_s=hold_s, window_s=window_s, whole_s=replication_timeout_s, rate=rate
     )
     faults = [fault for fault in FAULTS if fault.kind in nemesis]
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
@@ -245,8 +245,8 @@ def durable(
     help="Seconds of baseline load before any ring change.",
 )
 @click.option(
-    "--whole",
-    "whole_s",
+    "--replication-timeout",
+    "replication_timeout_s",
     type=float,
     default=300.0,
     show_default=True,
@@ -266,7 +266,7 @@ def rebalance(
     joiners: int,
     objects: int,
     hold_s: float,
-    whole_s: float,
+    replication_timeout_s: float,
     rate: float,
     seed: int,
     keep: bool,
@@ -276,7 +276,7 @@ def rebalance(
     from sim.chaos import rebalance as live_rebalance
     from sim.chaos.durability import Options
 
-    options = Options(objects, seed, hold_s=hold_s, whole_s=whole_s, rate=rate)
+    options = Options(objects, seed, hold_s=hold_s, whole_s=replication_timeout_s, rate=rate)
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
         say(live_rebalance.HEADER)
         results = asyncio.run(live_rebalance.RebalanceCheck(cluster, options, say).run(joiners))
@@ -396,6 +396,17 @@ async def create_test_container(endpoints: Endpoints) -> None:
         (await client.create_container(CONTAINER)).expect()
 
 
+# Labels in the text report, by JSON key. Other keys are printed unchanged.
+ROW_LABELS = {
+    "answered": "completed",
+    "outcome open": "outcome unknown",
+    "refused conditions": "failed conditions",
+    "on versions": "version operations",
+    "removals refused": "rejected deletes",
+    "judged in seconds": "check seconds",
+}
+
+
 def report(
     history: History,
     version_history: History,
@@ -406,9 +417,9 @@ def report(
 ) -> int:
     """Check the histories, print the summary and result, and return the exit status."""
     began = time.monotonic()
-    verdict = judge.check(history.by_key().items())
+    verdict = linearizability.check(history.by_key().items())
     if verdict.valid:
-        verdict = judge.check(version_history.by_key().items(), versions.apply)
+        verdict = linearizability.check(version_history.by_key().items(), versions.apply)
     completed = [op for op in history.operations if op.outcome != h.UNKNOWN]
     conditional = sum(op.kind in h.CONDITIONAL for op in history.operations)
     if violations:
@@ -434,6 +445,6 @@ def report(
         click.echo(json.dumps({**rows, "verdict": text}, indent=2))
     else:
         for name, value in rows.items():
-            click.echo(f"{name:<20} {value}")
+            click.echo(f"{ROW_LABELS.get(name, name):<20} {value}")
         click.echo(f"verdict: {text}")
     return int(text != "valid")

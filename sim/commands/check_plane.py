@@ -25,7 +25,8 @@ from apid.operate.processes import processes
 from cli.cloud import compute_prerequisites
 from cli.cloud.check import check_twice
 from cli.cloud.init_data_dir import install
-from cli.cloud.up import free_port, start
+from cli.cloud.ports import free_port
+from cli.cloud.up import start
 from core.fault_injection import FAULTS_FILE, FaultConfig
 from core.installation import CONFIG, SECRETS, Installation
 from core.runtime.parent_death import PARENT
@@ -124,11 +125,11 @@ def show(result: PlaneResult) -> None:
     """Print the test result in human-readable form."""
     responses = ", ".join(f"{count:,} x {code or 'none'}" for code, count in result.answers.items())
     faults = ", ".join(f"{count} x {kind}" for kind, count in result.faults.items())
-    click.echo(f"{'answers':<20} {responses}")
+    click.echo(f"{'responses':<20} {responses}")
     click.echo(f"{'faults':<20} {faults or 'none'}")
-    click.echo(f"{'at rest after':<20} {result.rest_s:.1f} s")
+    click.echo(f"{'converged after':<20} {result.rest_s:.1f} s")
     for violation in result.wrong:
-        click.echo(f"WRONG {violation}")
+        click.echo(f"VIOLATION {violation}")
     click.echo("verdict: " + ("INVALID" if result.wrong else "valid"))
 
 

@@ -112,7 +112,7 @@ def run_seeds(first: int, count: int, broken: frozenset[str], *, as_json: bool) 
             if not as_json:
                 click.echo(f"seed {outcome.seed}: {outcome.problem}")
         if not as_json and sys.stderr.isatty():
-            click.echo(f"{done}/{count} seeds, {len(failed)} failed", nl=False, err=True)
+            click.echo(f"\r{done}/{count} seeds, {len(failed)} failed", nl=False, err=True)
     seconds = time.monotonic() - began
     if as_json:
         report = {"seeds": done, "operations": operations, "seconds": seconds}

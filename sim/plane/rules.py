@@ -39,18 +39,18 @@ ALWAYS: Mapping[str, str] = {
     "one volume, two servers": """
         SELECT volume_id FROM block_attachment a JOIN block_volume v ON v.id = a.volume_id
         WHERE NOT v.multiattach GROUP BY 1 HAVING count(DISTINCT instance_id) > 1""",
-    "one floating address, two ports": """
+    "one floating IP, two ports": """
         SELECT floating_ip_address FROM network_floatingip GROUP BY 1 HAVING count(*) > 1""",
-    "one port, two floating addresses": """
+    "one port, two floating IPs": """
         SELECT port_id FROM network_floatingip WHERE port_id != ''
         GROUP BY port_id, fixed_ip_address HAVING count(*) > 1""",
-    "deleted server goes on": """
+    "deleted server is still active": """
         SELECT id || ' ' || vm_state || ' ' || coalesce(task_state, '') FROM server
         WHERE id IN (SELECT id FROM seen.gone) AND coalesce(task_state, '') != 'deleting'""",
-    "deleted volume goes on": """
+    "deleted volume is still active": """
         SELECT id || ' ' || status FROM block_volume
         WHERE id IN (SELECT id FROM seen.gone) AND status NOT IN ('deleting', 'error_deleting')""",
-    "deleted thing is there": """
+    "deleted resource exists": """
         SELECT id FROM seen.gone WHERE id IN (SELECT id FROM network_port UNION ALL
         SELECT id FROM network_floatingip UNION ALL
         SELECT id FROM image_image WHERE status NOT IN ('deleted', 'pending_delete'))""",
@@ -61,7 +61,7 @@ IN_PROGRESS: Mapping[str, str] = {
     "a machine without a server": """
         SELECT server_id || ' on ' || host FROM seen.machine
         WHERE server_id NOT IN (SELECT id FROM server)""",
-    "a disk that was given up, in a machine whose host has not heard of that": """
+    "detached disk still plugged in": """
         SELECT p.server_id || ' ' || p.device_id FROM seen.plugged p
         JOIN server s ON s.id = p.server_id AND s.host = p.host
         WHERE s.vm_state = 'active' AND p.device_id IN (SELECT id FROM seen.fenced)
@@ -90,20 +90,20 @@ STUCK: Mapping[str, str] = {
 
 WHEN_IDLE: Mapping[str, str] = {
     "lost": """
-        SELECT kind || ' ' || id || ' is gone, and nobody deleted it' FROM seen.made
+        SELECT kind || ' ' || id || ' is missing but was never deleted' FROM seen.made
         WHERE NOT may_go AND id NOT IN (SELECT id FROM seen.there)""",
-    "forgotten": """
-        SELECT kind || ' ' || id || ' was deleted, and is there' FROM seen.made
+    "acknowledged delete lost": """
+        SELECT kind || ' ' || id || ' was deleted but still exists' FROM seen.made
         WHERE id IN (SELECT id FROM seen.gone) AND id IN (SELECT id FROM seen.there)
         AND id NOT IN (SELECT id FROM block_volume WHERE status = 'error_deleting')
         AND id NOT IN (SELECT id FROM block_snapshot WHERE status = 'error_deleting')
         AND id NOT IN (SELECT id FROM block_backup WHERE status = 'error_deleting')""",
     "lost write": """
-        SELECT v.id || ' ' || v.status || ' lacks what its guest wrote last'
+        SELECT v.id || ' ' || v.status || ' lacks the last write of its guest'
         FROM seen.written w JOIN block_volume v ON v.id = w.volume_id
         JOIN seen.mark m ON m.id = v.engine_id
         WHERE v.status NOT LIKE 'error%' AND m.mark != w.mark""",
-    "volume made for a server that does not know it": """
+    "volume created for a server but not recorded as its disk": """
         SELECT id || ' ' || status FROM block_volume WHERE name LIKE 'server-disk-%'
         AND id NOT IN (SELECT coalesce(volume_id, '') FROM disk)""",
     "disk that cannot be written": """

@@ -125,7 +125,7 @@ class Simulation:
 async def create_initial_resources(admin: Caller, projects: Iterable[str]) -> None:
     """Create the initial flavors, image, networks, router and quotas for a run."""
 
-    async def make(service: str, path: str, kind: str, **body: object) -> str:
+    async def create_resource(service: str, path: str, kind: str, **body: object) -> str:
         status, response = await admin.request(
             service, "POST", path, {kind: body} if kind else body
         )
@@ -134,20 +134,22 @@ async def create_initial_resources(admin: Caller, projects: Iterable[str]) -> No
 
     for name in ("a", "b"):
         flavor = {"name": name, "id": name, "ram": 64, "vcpus": 1 + (name == "b"), "disk": 1}
-        await make("compute", "/flavors", "flavor", **flavor)
+        await create_resource("compute", "/flavors", "flavor", **flavor)
     image_fields = {"disk_format": "raw", "container_format": "bare", "visibility": "public"}
-    image = await make("image", "/images", "", name="uploaded", **image_fields)
+    image = await create_resource("image", "/images", "", name="uploaded", **image_fields)
     await admin.request("image", "PUT", f"/images/{image}/file", b"i" * 9000, OCTETS)
-    network = await make("network", "/networks", "network", name="n", shared=True)
-    external_network = await make(
+    network = await create_resource("network", "/networks", "network", name="n", shared=True)
+    external_network = await create_resource(
         "network", "/networks", "network", name="o", **{"router:external": True}
     )
     subnets = [
-        await make("network", "/subnets", "subnet", network_id=network_id, cidr=cidr, ip_version=4)
+        await create_resource(
+            "network", "/subnets", "subnet", network_id=network_id, cidr=cidr, ip_version=4
+        )
         for network_id, cidr in ((network, "10.9.0.0/24"), (external_network, "198.51.100.0/24"))
     ]
     gateway = {"external_gateway_info": {"network_id": external_network}}
-    router = await make("network", "/routers", "router", name="r", **gateway)
+    router = await create_resource("network", "/routers", "router", name="r", **gateway)
     interface = {"subnet_id": subnets[0]}
     await admin.request("network", "PUT", f"/routers/{router}/add_router_interface", interface)
     for project in projects:

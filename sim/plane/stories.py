@@ -65,7 +65,7 @@ class ScriptedUser(User):
         """Request a server action and report a violation if it is rejected."""
         status, response = await self.post_action("compute", f"/servers/{server}", action, **values)
         if status >= 400:
-            self.record_violation(f"{action} is refused: {response}")
+            self.record_violation(f"{action} was rejected: {response}")
 
     async def delete_server(self, server: str) -> None:
         """Delete a server and report a violation if the request is rejected."""
@@ -347,7 +347,7 @@ async def hosts_frozen_during_detach(simulation: Simulation) -> None:
     await user.request("compute", "DELETE", f"/servers/{server}/os-volume_attachments/{volume}")
     await user.freeze_agents()
     if user.scalar("SELECT status FROM block_volume WHERE id = ?", volume) != "available":
-        user.record_violation("a volume stays attached")
+        user.record_violation("a volume is still attached after a detach")
 
 
 async def shelve_during_attach(simulation: Simulation) -> None:

@@ -133,7 +133,7 @@ class Caller:
         """Record a violation, ignoring duplicates."""
         violations = self.cloud.world.violations
         if message not in violations:
-            self.cloud.world.note("WRONG", message)
+            self.cloud.world.note("VIOLATION", message)
             violations.append(message)
 
     async def check_invariants(self) -> None:

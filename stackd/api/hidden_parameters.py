@@ -19,8 +19,9 @@ from stackd.admin_rights import hides_values_from
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.template import masking
-from stackd.template.definition import hidden_in, secrets_of, without_hidden
+from stackd.template.definition import secrets_of
 from stackd.template.environment import is_template
+from stackd.template.hidden_values import hidden_in, without_hidden
 from stackd.template.hot import load_document
 from stackd.template.masking import HIDDEN
 

@@ -390,7 +390,7 @@ class Resources:
             if action in STACK_ACTIONS:
                 columns = self._action_columns(row, STACK_ACTIONS[action])
             else:
-                columns = _cancel_columns(row, goes_back=action == "cancel_update")
+                columns = _cancel_columns(row, roll_back=action == "cancel_update")
                 if "definition" in columns and not contributing_admins(
                     call.identity, row["project_id"]
                 ):
@@ -539,7 +539,7 @@ def _filters(call: ApiRequest, columns: Mapping[str, str]) -> dict[str, list[str
     return values_by_column
 
 
-def _cancel_columns(row: Row, *, goes_back: bool) -> Row:
+def _cancel_columns(row: Row, *, roll_back: bool) -> Row:
     """Return the column changes for a cancelled stack action.
 
     Raises:
@@ -548,11 +548,11 @@ def _cancel_columns(row: Row, *, goes_back: bool) -> Row:
     if row["status"] != stacks.IN_PROGRESS:
         raise bad_request("Cancelling update when stack is not in progress is not allowed")
     text = f"Stack {row['action']} cancelled by user"
-    if goes_back and retirement.is_committed(row):
+    if roll_back and retirement.is_committed(row):
         raise bad_request(
             f"Cannot roll back stack {row['name']}: the update has succeeded and is deleting "
             "the old resources. Wait for it to finish, or cancel it without rollback."
         )
-    if goes_back and row["action"] in {stacks.UPDATE, stacks.RESTORE}:
+    if roll_back and row["action"] in {stacks.UPDATE, stacks.RESTORE}:
         return {"action": stacks.ROLLBACK, "reason": text, "definition": row["previous_definition"]}
     return {"status": stacks.FAILED, "reason": text}

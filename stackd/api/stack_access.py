@@ -16,8 +16,8 @@ from stackd.fault import (
 from stackd.service import Service
 from stackd.template.definition import (
     secrets_of,
-    without_secrets,
 )
+from stackd.template.hidden_values import without_secrets
 
 SUPERSEDABLE_ACTIONS = (stacks.CREATE, stacks.UPDATE)
 

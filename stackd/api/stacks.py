@@ -21,7 +21,7 @@ from core.api.schema import ObjectSchema, boolean, integer, nullable, text
 from core.errors import Refused
 from core.sql import rows
 from core.sql.rows import Row
-from stackd import abandon_adopt, custom_constraints, quota, restore, sources
+from stackd import abandon_adopt, custom_constraints, quota, restore
 from stackd.admin_rights import contributing_admins, hides_values_from
 from stackd.api import hidden_parameters, view
 from stackd.api.consoles import with_console_urls
@@ -35,6 +35,7 @@ from stackd.api.stack_access import (
     require_unrestricted,
     visible_export,
 )
+from stackd.api.stack_definition import definition_to_store, requested_definition
 from stackd.api.stack_listing import has_tags, list_conditions, list_order, list_page
 from stackd.api.stack_routing import (
     BODY_BYTES_MAX,
@@ -44,7 +45,7 @@ from stackd.api.stack_routing import (
     redirect_rule,
     reject_deep_nesting,
 )
-from stackd.api.stack_validation import parse_tags, stored_definition, validate_stack
+from stackd.api.stack_validation import parse_tags, validate_stack
 from stackd.db import exports, snapshots, stacks
 from stackd.fault import (
     StackFault,
@@ -55,7 +56,6 @@ from stackd.resources.base import ResourceContext
 from stackd.service import Service
 from stackd.template.definition import (
     ResolvedTemplate,
-    StackDefinition,
     secrets_of,
 )
 from stackd.template.masking import HIDDEN
@@ -193,49 +193,6 @@ class Stacks:
         body = {"stack": {"id": row["id"], "links": view.links(call, row)}}
         return ApiResponse(body, headers=(("Location", view.url(call, row)),))
 
-    async def _requested_definition(
-        self, call: ApiRequest, body: Row, previous: StackDefinition | None = None
-    ) -> StackDefinition:
-        """Build the stack definition from a request, including the available imports.
-
-        Raises:
-            TemplateFault: The template, environment or files are invalid.
-        """
-        definition, is_fetched = await sources.definition_from_request(
-            self._service, stack_owner(call), body, previous
-        )
-        definition = await exports.with_imports_and_region(
-            self._service, call.identity.project_id, definition
-        )
-        contributors = [] if previous is None else [previous.admins]
-        contributors += [()] if is_fetched else []
-        # The CloudFormation API passes on the administrators that supplied the input.
-        if "admins" in body:
-            contributors.append(body["admins"] or ())
-        admins = contributing_admins(call.identity, call.variables["project_id"], *contributors)
-        hiders = contributing_admins(call.identity, call.variables["project_id"])
-        # The author of a change set supplied its values.
-        hiders = hiders or tuple(body.get("hiders") or ())
-        if previous is not None:
-            hiders = hiders or previous.hiders
-            definition = msgspec.structs.replace(definition, secrets=previous.secrets)
-        return msgspec.structs.replace(definition, admins=admins, hiders=hiders)
-
-    async def _definition_to_store(
-        self, call: ApiRequest, definition: StackDefinition, resolved: ResolvedTemplate
-    ) -> Row:
-        """Return the definition to store. Authors of imported values count as contributors."""
-        stored: Row = await self._service.offload(stored_definition, definition, resolved)
-        if stored["admins"] and stored["imports"]:
-            project_id = call.variables["project_id"]
-            contributors = await exports.contributors_of(
-                self._service, project_id, list(stored["imports"])
-            )
-            stored["admins"] = contributing_admins(
-                call.identity, project_id, stored["admins"], *contributors
-            )
-        return stored
-
     async def _new_stack(self, call: ApiRequest, body: Row) -> tuple[Row, ResolvedTemplate]:
         """Return a validated new stack row and its resolved template. Raises Fault 400."""
         require_own_project(call)
@@ -259,13 +216,13 @@ class Stacks:
             tags=parse_tags(body.get("tags")),
         )
         try:
-            definition = await self._requested_definition(call, body)
+            definition = await requested_definition(self._service, call, body)
             row["definition"] = msgspec.to_builtins(definition)
             resolved = await self._service.offload(validate_stack, self._service, row)
             await custom_constraints.check(
                 ResourceContext(self._service, row, {"data": {}}, {}), resolved
             )
-            row["definition"] = await self._definition_to_store(call, definition, resolved)
+            row["definition"] = await definition_to_store(self._service, call, definition, resolved)
         except TemplateFault as error:
             raise invalid(error) from None
         return row, resolved
@@ -321,14 +278,18 @@ class Stacks:
         if not patch and not (body.get("template") or body.get("template_url")):
             raise bad_request("No template specified")
         try:
-            requested = await self._requested_definition(call, body, previous if patch else None)
-            is_same = all(
+            requested = await requested_definition(
+                self._service, call, body, previous if patch else None
+            )
+            is_unchanged = all(
                 getattr(requested, part) == getattr(previous, part)
                 for part in abandon_adopt.DEFINITION_FIELDS
             )
             # An update that changes nothing else resumes a failed restore.
             base_definition = (
-                row["definition"] if patch and is_same else restore.without_mark(row["definition"])
+                row["definition"]
+                if patch and is_unchanged
+                else restore.without_mark(row["definition"])
             )
             requested = msgspec.structs.replace(
                 requested, restoring=restore.order_of(base_definition)
@@ -348,7 +309,9 @@ class Stacks:
             # Called only to raise on unsupported changes.
             await self._service.offload(preview.changes, resolved, resource_rows)
             exported = await self._service.offload(resolved.exported)
-            return _Change(await self._definition_to_store(call, requested, resolved), exported)
+            return _Change(
+                await definition_to_store(self._service, call, requested, resolved), exported
+            )
         except TemplateFault as error:
             raise await self._service.offload(masked_error, call, row, error) from None
 
@@ -477,7 +440,7 @@ class Stacks:
             # The snapshot row tracks the images and backups already started.
             if row["action"] == stacks.SNAPSHOT:
                 await snapshots.end(
-                    db, self._service, row, stacks.FAILED, "its stack is being deleted"
+                    db, self._service, row, stacks.FAILED, "the stack is being deleted"
                 )
             await change_owner(self._service, db, call, row)
             await stacks.enqueue(
@@ -501,7 +464,7 @@ class Stacks:
             row = await find_stack(db, call)
             check_not_in_progress(row)
             if row["owner_id"] is not None:
-                message = f"{row['name']} is within a stack: abandon the root stack instead"
+                message = f"{row['name']} is a nested stack: abandon the root stack instead"
                 raise StackFault(409, "ActionInProgress", message)
             await exports.check_not_imported(db, row)
             exported = await abandon_adopt.export_stack(db, row)

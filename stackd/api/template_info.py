@@ -39,7 +39,7 @@ from stackd.template.parameters import is_missing, range_bounds
 from stackd.template.pattern import matches_pattern
 from stackd.template.resolver import Function
 from stackd.template.yaql_client import YaqlEvaluator
-from stackd.validation import nested as check_within
+from stackd.validation import nested as nested_validation
 from stackd.validation.outline import PLACEHOLDER_ID, ResourceBudget, resolve_nested
 
 SUPPORTED = "SUPPORTED"  # Support status of every resource type.
@@ -160,7 +160,7 @@ class TemplateInfo:
                 definition, pseudo_parameters, evaluate=YaqlEvaluator(), unknown=unknown
             )
             stack = {**placeholder_row, "definition": msgspec.to_builtins(definition)}
-            warnings = check_within.validate(self._service, stack, resolved, warning_codes)
+            warnings = nested_validation.validate(self._service, stack, resolved, warning_codes)
         except TemplateFault as error:
             raise invalid(error) from None
         environment = definition.environment

@@ -116,7 +116,7 @@ def substitute(resolver: Resolver, raw: Any, location: str) -> Any:
     return "".join([*pieces, raw[position:]])
 
 
-def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = False) -> Any:
+def select(resolver: Resolver, raw: Any, location: str, *, is_heat: bool = False) -> Any:
     """Select a list item by index, or a map value by key.
 
     The collection may be given as JSON.
@@ -139,9 +139,9 @@ def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = Fals
         if isinstance(collection, dict):
             return collection.get(str(selector), "")
         if isinstance(collection, list) and isinstance(selector, int | float | str):
-            if (-len(collection) if is_heats else 0) <= int(selector) < len(collection):
+            if (-len(collection) if is_heat else 0) <= int(selector) < len(collection):
                 return collection[int(selector)]
-            if is_heats:
+            if is_heat:
                 return ""
     except (ValueError, msgspec.DecodeError):
         pass
@@ -150,7 +150,7 @@ def select(resolver: Resolver, raw: Any, location: str, *, is_heats: bool = Fals
 
 def heat_select(resolver: Resolver, raw: Any, location: str) -> Any:
     """Select a list item or a map value, or an empty string if it is missing."""
-    return select(resolver, raw, location, is_heats=True)
+    return select(resolver, raw, location, is_heat=True)
 
 
 def split(resolver: Resolver, raw: Any, location: str) -> Any:

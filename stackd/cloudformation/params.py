@@ -9,7 +9,7 @@ from core.api.query_protocol import invalid
 from core.sql.rows import Row
 from stackd.admin_rights import hides_values_from
 from stackd.db import stacks
-from stackd.template.definition import without_hidden
+from stackd.template.hidden_values import without_hidden
 from stackd.template.hot import load_document
 
 DISABLE_ROLLBACK_BY_ON_FAILURE = {
@@ -84,9 +84,8 @@ def is_true(value: Any) -> bool:
 def disables_rollback(value: Any) -> bool:
     """Convert `OnFailure` to `disable_rollback`. Raises QueryFault if it is unsupported."""
     if value not in DISABLE_ROLLBACK_BY_ON_FAILURE:
-        raise invalid(
-            f"{str(value)[:40]} is not supported: use one of {', '.join(DISABLE_ROLLBACK_BY_ON_FAILURE)}"
-        )
+        supported = ", ".join(DISABLE_ROLLBACK_BY_ON_FAILURE)
+        raise invalid(f"{str(value)[:40]} is not supported: use one of {supported}")
     return DISABLE_ROLLBACK_BY_ON_FAILURE[value]
 
 

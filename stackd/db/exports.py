@@ -60,7 +60,8 @@ async def check_not_imported(
     names = {export_row["name"] for export_row in export_rows} - (remaining or {}).keys()
     for name, importer_names in (await importers(db, stack["project_id"], names)).items():
         if importer_names:
-            text = f"Export {name} cannot be deleted as it is in use by {', '.join(importer_names)[:500]}"
+            used_by = ", ".join(importer_names)[:500]
+            text = f"Export {name} cannot be deleted as it is in use by {used_by}"
             raise StackFault(400, "ValidationError", text)
 
 

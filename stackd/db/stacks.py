@@ -21,9 +21,9 @@ from stackd.template.definition import (
     PseudoParameters,
     ResolvedTemplate,
     StackDefinition,
-    hidden_in,
     secrets_of,
 )
+from stackd.template.hidden_values import hidden_in
 from stackd.template.yaql_client import YaqlEvaluator
 
 TABLE, RESOURCES, EVENTS = stack.stack, resource.resource, event.event
@@ -35,7 +35,9 @@ SNAPSHOT, RESTORE = "SNAPSHOT", "RESTORE"
 # Actions that neither create, update nor delete resources.
 STACK_ACTIONS = (CHECK, SUSPEND, RESUME, SNAPSHOT)
 # Failure reason for an interrupted action. It does not imply that the resource is unhealthy.
-INTERRUPTED = "it was broken off"
+INTERRUPTED = "The operation was interrupted."
+# Rows written by earlier versions still have the old text.
+INTERRUPTED_REASONS = (INTERRUPTED, "it was broken off")
 ADOPT = "ADOPT"  # Takes over existing resources.
 # Action of a stack that has only a change set, or of a resource not yet created or adopted.
 INIT = "INIT"
@@ -91,10 +93,10 @@ def new_row(service: Service, name: str, project_id: str, user_id: str, **column
     }
 
 
-def summary(definition: Row, *, hid: bool = False) -> Row:
+def summary(definition: Row, *, had_hidden: bool = False) -> Row:
     """Return the summary that listings use instead of the possibly large definition.
 
-    `hid` means that the stack had hidden parameters before, whose values may remain in its
+    `had_hidden` means that the stack had hidden parameters before, whose values may remain in its
     resources.
     """
     template = definition.get("template") or {}
@@ -105,7 +107,10 @@ def summary(definition: Row, *, hid: bool = False) -> Row:
         "imports": imports,
         "bytes": quota.size_of(definition),
     }
-    return {**stack_summary, "hides": hid or bool(definition.get("secrets") or hidden_in(template))}
+    return {
+        **stack_summary,
+        "hides": had_hidden or bool(definition.get("secrets") or hidden_in(template)),
+    }
 
 
 async def has_hidden_parameters(db: Connection, root_id: str) -> bool:
@@ -190,17 +195,17 @@ def require_root_stack(row: Row) -> None:
         raise StackFault(
             409,
             "ActionInProgress",
-            f"{row['name']} is within a stack: change the root stack instead",
+            f"{row['name']} is a nested stack: change the root stack instead",
         )
 
 
-async def enqueue(db: Connection, service: Service, row: Row, *, anew: bool = False) -> None:
+async def enqueue(db: Connection, service: Service, row: Row, *, force: bool = False) -> None:
     """Ensure that a stack has a job and wake its worker.
 
-    With `anew`, add a job even if one exists, because that job is about to end.
+    With `force`, add a job even if one exists, because that job is about to end.
     """
     require_root_stack(row)
-    if anew or not await JOBS.has(db, row["root_id"], "stack.advance"):
+    if force or not await JOBS.has(db, row["root_id"], "stack.advance"):
         requester = Requester(row["project_id"], row["user_id"])
         job = Job(
             service.new_id(),
@@ -225,7 +230,9 @@ async def wake_worker(db: Connection, service: Service, root_id: str) -> None:
 async def update_stack(db: Connection, service: Service, row: Row, **columns: Any) -> Row:
     """Update a stack's columns, recording an event for a new action or status."""
     if "definition" in columns:
-        columns["summary"] = summary(columns["definition"], hid=row["summary"].get("hides", True))
+        columns["summary"] = summary(
+            columns["definition"], had_hidden=row["summary"].get("hides", True)
+        )
     # A superseding update retains the earlier rollback point.
     if "previous_definition" in columns and row["status"] != IN_PROGRESS:
         await set_rollback_point(db, row["id"])

@@ -298,7 +298,7 @@ class ConvergePass(ReconcilePass):
             if is_hooked := has_hook(self.stack, row["name"], hook):
                 data |= {"hook": [hook, self.stack["revision"]], "cleared": None}
             async with self.transaction() as db:
-                await self._record(db, row, status=COMPLETE, attributes=attributes, more=data)
+                await self._record(db, row, status=COMPLETE, attributes=attributes, extra_data=data)
                 if is_hooked:
                     await stacks.record_event(
                         db, self.service, self.stack, {**row, "reason": pause_reason(hook)}
@@ -347,7 +347,7 @@ class ConvergePass(ReconcilePass):
         reason = ""  # Why the resource cannot be deleted yet.
         try:
             if row["physical_id"] is None or row["deletion_policy"] == "Retain":
-                await self._delete_row(row, stays=row["physical_id"] is not None)
+                await self._delete_row(row, is_retained=row["physical_id"] is not None)
             elif await is_paused_by_hook(self, "pre-delete", row, row):
                 reason = "the pre-delete hook was not cleared in time"
             else:
@@ -368,7 +368,7 @@ class ConvergePass(ReconcilePass):
             if not isinstance(error, NeedsAdmin):
                 failed = {"action": DELETE, "status": FAILED, "reason": error.message}
                 await self.set_resource_status(
-                    row, **failed, more={DELETE_REJECTED: not is_broken(row)}
+                    row, **failed, extra_data={DELETE_REJECTED: not is_broken(row)}
                 )
             reason = await self.service.offload(stacks.without_hidden, self.stack, error.message)
             await self._set_stack_status(FAILED, failure_message(DELETE, row, reason))
@@ -420,11 +420,11 @@ class ConvergePass(ReconcilePass):
         if not is_snapshot_done:
             raise Conflict("Busy", "its snapshot is still in progress")
 
-    async def _delete_row(self, row: Row, *, stays: bool = False) -> None:
-        """Delete the row of a resource that is gone or, with `stays`, is retained."""
+    async def _delete_row(self, row: Row, *, is_retained: bool = False) -> None:
+        """Delete the row of a resource that is gone or, with `is_retained`, is left in place."""
         event_row = {**row, "action": DELETE, "status": COMPLETE, "reason": "state changed"}
         async with self.transaction() as db:
-            if stays:
+            if is_retained:
                 with contextlib.suppress(NotFound):
                     await resource_type_of(row["resolved_type"], row["name"]).prepare_retain(
                         self.context_for(row)
@@ -541,7 +541,9 @@ class ConvergePass(ReconcilePass):
                         await snapshots.remove(db, self.service, self.stack, row)
         except (Refused, Unavailable) as error:  # A snapshot may still be in progress.
             if self._timed_out():
-                await self._set_stack_status(FAILED, f"A snapshot stays: {error.message}")
+                await self._set_stack_status(
+                    FAILED, f"Could not delete a snapshot: {error.message}"
+                )
             return False
         return True
 

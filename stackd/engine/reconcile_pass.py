@@ -25,7 +25,7 @@ from stackd.fault import (
 )
 from stackd.resources.base import ResourceContext
 from stackd.service import Service
-from stackd.template.definition import without_secrets
+from stackd.template.hidden_values import without_secrets
 
 log = logging.getLogger("ringstack.stacks")
 
@@ -131,11 +131,11 @@ class ReconcilePass:
             await self._record(db, row, **columns)
 
     async def _record(
-        self, db: Connection, row: Row, *, more: Row | None = None, **columns: Any
+        self, db: Connection, row: Row, *, extra_data: Row | None = None, **columns: Any
     ) -> None:
-        """Record a result in an open transaction. `more` is merged into the resource data."""
-        if more:
-            columns["data"] = {**(await self.reload(db, row))["data"], **more}
+        """Record a result in an open transaction, merging `extra_data` into the resource data."""
+        if extra_data:
+            columns["data"] = {**(await self.reload(db, row))["data"], **extra_data}
         columns["updated_us"] = self.service.now_us()
         row |= columns
         await rows.update(db, RESOURCES, row["id"], columns)

@@ -163,7 +163,7 @@ class ResourceUpdater:
         # The hook applies even if nothing changes.
         if await is_paused_by_hook(self._pass, "pre-update", desired, row):
             return
-        if action := resolved.restricted_action(name, changes, is_same=in_place):
+        if action := resolved.restricted_action(name, changes, in_place=in_place):
             reason = f"ResourceActionRestricted: {action} is restricted for resource."
             await self._reject(row, reason)
             return

@@ -75,10 +75,8 @@ class StackActionPass(ReconcilePass):
             failed = [row for row in failed if row["physical_id"] is not None]
         status, reason = COMPLETE, f"Stack {action} completed successfully"
         if failed:
-            status, reason = (
-                FAILED,
-                failure_message(action, failed[0], failed[0]["reason"] or "not found yet"),
-            )
+            cause = failed[0]["reason"] or "the resource has not been created or adopted"
+            status, reason = FAILED, failure_message(action, failed[0], cause)
         elif waiting:  # These resources were never reached.
             status, reason = FAILED, f"{action.title()} timed out"
         await self._set_stack_status(status, reason)
@@ -120,7 +118,7 @@ class StackActionPass(ReconcilePass):
                 self.context_for(row), row["action"]
             ):
                 unmarked = {"marked": False} if row["data"].get("marked") else None
-                await self.set_resource_status(row, status=COMPLETE, more=unmarked)
+                await self.set_resource_status(row, status=COMPLETE, extra_data=unmarked)
         except Refused as error:
             await self.set_resource_status(row, status=FAILED, reason=error.message)
         except Unavailable as error:

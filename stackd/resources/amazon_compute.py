@@ -40,7 +40,7 @@ from stackd.resources.network import resolve_security_group
 from stackd.resources.nova_api import BASE
 from stackd.resources.server import Server, launch
 from stackd.resources.server_properties import NetworkSpec
-from stackd.template import user_data as guest_text
+from stackd.template import user_data as user_data_format
 from stackd.template.hot import section
 from stackd.template.resolver import UNKNOWN, has_unknown
 from stackd.template.value_checks import (
@@ -426,7 +426,7 @@ def _user_data(user_data: str, metadata: Mapping[str, Any]) -> str:
     except ValueError:
         text = user_data.encode()
     if metadata:
-        text = guest_text.with_metadata(text.decode(errors="replace"), metadata).encode()
+        text = user_data_format.with_metadata(text.decode(errors="replace"), metadata).encode()
     return base64.b64encode(text).decode()
 
 

@@ -378,7 +378,11 @@ class NetworkInterface(Translated):
         "PrivateIpAddress": Property(change=REPLACE),
         "Tags": TAGS,
     }
-    attributes: ClassVar = {"Id": "", "PrimaryPrivateIpAddress": "", "PrivateIpAddress": "the same"}
+    attributes: ClassVar = {
+        "Id": "",
+        "PrimaryPrivateIpAddress": "",
+        "PrivateIpAddress": "an alias of `PrimaryPrivateIpAddress`",
+    }
 
     def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Return the port's properties. `create` fills in the network from the subnet."""

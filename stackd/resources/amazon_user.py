@@ -54,7 +54,7 @@ class User(IamResource):
         "Path": Property(default="/", change=IN_PLACE),
         **not_implemented("Groups", "LoginProfile", "ManagedPolicyArns", "Policies"),
     }
-    attributes: ClassVar = {"Arn": "The name that policies use."}
+    attributes: ClassVar = {"Arn": "The ARN of the user."}
 
     async def create(self, context: ResourceContext) -> str:
         """Create a user without any permissions."""
@@ -112,7 +112,7 @@ class AccessKey(IamResource):
         for key_metadata in response["AccessKeyMetadata"]:
             if key_metadata["AccessKeyId"] == context.id:
                 return {"Status": key_metadata["Status"]}
-        raise NotFound("NotFound", f"there is no key {context.id}")
+        raise NotFound("NotFound", f"there is no access key {context.id}")
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Activate or deactivate the key."""

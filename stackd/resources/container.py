@@ -141,7 +141,7 @@ class Container(ResourceType):
         if (await _request(context, "DELETE")).status != 409:
             return True
         if not context.properties["PurgeOnDelete"]:
-            raise Refused("NotEmpty", f"container {context.id} holds objects")
+            raise Refused("NotEmpty", f"container {context.id} is not empty")
         listing = (await _request(context, "GET", f"?format=json&limit={OBJECTS_MAX}")).json() or []
         lines = [f"/{path_of(context.id)}/{quote(entry['name'], safe='')}" for entry in listing]
         headers = {"Content-Type": "text/plain", "Accept": "application/json"}
@@ -176,7 +176,8 @@ async def _request(context: ResourceContext, method: str, query: str = "", **opt
 
 def _generated_name(context: ResourceContext) -> str:
     """Generate a name that is also valid in S3: up to 63 of a-z, 0-9 and hyphens."""
-    name = f"{context.stack['name'][:24]}-{context.row['name'][:24]}-{context.row['id'].replace('-', '')[:12]}"
+    suffix = context.row["id"].replace("-", "")[:12]
+    name = f"{context.stack['name'][:24]}-{context.row['name'][:24]}-{suffix}"
     return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")
 
 
@@ -222,7 +223,7 @@ class Bucket(Translated):
         **{name: Property("map", change=IN_PLACE) for name in DEFAULT_SETTINGS},
     }
     attributes: ClassVar = {
-        "Arn": "The name that policies use.",
+        "Arn": "The ARN of the bucket.",
         "DomainName": "The host of the bucket.",
     }
 

@@ -82,7 +82,7 @@ class RandomString(ResourceType):
         "sequence": Property(allowed=tuple(CHARACTER_CLASSES), change=REPLACE),
         "salt": Property(change=REPLACE),
     }
-    attributes: ClassVar = {"value": "the text"}
+    attributes: ClassVar = {"value": "the generated string"}
 
     async def create(self, context: ResourceContext) -> str:
         """Generate a string of `length` with the minimum count from each character class."""
@@ -174,7 +174,7 @@ class SoftwareConfig(ResourceType):
         "inputs": Property("list", default=[], parts=INPUT, change=REPLACE),
         "outputs": Property("list", default=[], parts=OUTPUT, change=REPLACE),
     }
-    attributes: ClassVar = {"config": "the text"}
+    attributes: ClassVar = {"config": "the config text"}
     structured: ClassVar[bool] = False
     group: ClassVar[str] = "Heat::Ungrouped"  # Default for templates that set no group.
 
@@ -421,7 +421,7 @@ class TestResource(TimedResource):
         "attributes": Property("map", default={}, change=IN_PLACE),
         **not_implemented("attr_wait_secs"),
     }
-    attributes: ClassVar = {"output": "its value"}
+    attributes: ClassVar = {"output": "the `value` property"}
 
     def update_behaviours(
         self, before: Mapping[str, Any], after: Mapping[str, Any]

@@ -29,7 +29,7 @@ ROLES = Property("list", default=[], change=IN_PLACE, description="role, with pr
 class IdentityResource(RestResource):
     """Base class for Identity API resource types."""
 
-    admin_only, method = True, "PATCH"
+    admin_only, update_method = True, "PATCH"
     names: ClassVar = {
         "domain": "domain_id",
         "parent": "parent_id",

@@ -123,7 +123,7 @@ class NeutronResource(RestResource):
         body = await self.request_body(context, changed) | cleared
         if body:
             await self.request(
-                context, self.method, f"{self.path}/{context.id}", {self.singular: body}
+                context, self.update_method, f"{self.path}/{context.id}", {self.singular: body}
             )
         if "tags" in changed:
             await self.request(
@@ -168,7 +168,7 @@ class ShareableResource(NeutronResource):
             self.admin_only or _is_for_other_project(context) or any(":" in name for name in values)
         )
         as_admin = as_admin or bool(
-            admin_fields if method == self.method else any(map(values.get, admin_fields))
+            admin_fields if method == self.update_method else any(map(values.get, admin_fields))
         )
         return await context.request(method, target, body, as_admin=as_admin)
 

@@ -7,7 +7,7 @@ from functools import cache, partial
 from typing import Any, ClassVar
 
 from core.sql.rows import Row
-from stackd.db.stacks import CHECK, DELETE_REJECTED, INTERRUPTED
+from stackd.db.stacks import CHECK, DELETE_REJECTED, INTERRUPTED_REASONS
 from stackd.fault import TemplateFault
 from stackd.resources import (
     alarm,
@@ -202,7 +202,7 @@ def _resolved_properties(template: ResolvedTemplate, name: str) -> dict[str, Any
 
 
 def validate_resources(
-    resolved: ResolvedTemplate, warning_codes: Collection[str] = (), *, is_within: bool = False
+    resolved: ResolvedTemplate, warning_codes: Collection[str] = (), *, is_nested: bool = False
 ) -> dict[str, str]:
     """Raise TemplateFault for invalid resource properties or unknown attributes.
 
@@ -231,7 +231,7 @@ def validate_resources(
         if name not in resolved.resources or name in warnings:
             continue
         target = resolved.environment.type_of(name, resolved.resources[name].type)
-        if not (is_within and is_output and is_template(target)):
+        if not (is_nested and is_output and is_template(target)):
             _check_attribute(resolved, name, target, attribute, location, outputs_in)
     resolved.check_outputs()
     return warnings
@@ -360,7 +360,7 @@ def is_broken(row: Row) -> bool:
     is_stack = row["physical_id"] and isinstance(
         resource_type_of(row["resolved_type"], row["name"]), nested.NestedStack
     )
-    was_interrupted = row["action"] == CHECK and row["reason"] == INTERRUPTED
+    was_interrupted = row["action"] == CHECK and row["reason"] in INTERRUPTED_REASONS
     return not (is_stack or was_interrupted) or bool(row["data"].get("marked"))
 
 

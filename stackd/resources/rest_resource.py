@@ -24,8 +24,8 @@ class RestResource(ResourceType):
         path: URL path of the collection.
         singular: Key that wraps request and response bodies.
         names: API field names of the properties that are named differently.
-        busy: Statuses that mean an operation is in progress.
-        failed: Statuses that mean an operation has failed.
+        busy_statuses: Statuses that mean an operation is in progress.
+        failed_statuses: Statuses that mean an operation has failed.
     """
 
     path: ClassVar[str]
@@ -33,11 +33,11 @@ class RestResource(ResourceType):
     names: ClassVar[Mapping[str, str]] = {}
     # Properties that are not sent as body fields.
     omitted_properties: ClassVar[frozenset[str]] = frozenset()
-    busy: ClassVar[frozenset[str]] = frozenset()
-    failed: ClassVar[frozenset[str]] = frozenset()
+    busy_statuses: ClassVar[frozenset[str]] = frozenset()
+    failed_statuses: ClassVar[frozenset[str]] = frozenset()
     # Statuses in which the resource cannot be deleted yet.
     undeletable: ClassVar[frozenset[str]] = frozenset()
-    method: ClassVar[str] = "PUT"  # HTTP method for updates.
+    update_method: ClassVar[str] = "PUT"
     # Lowest API microversion that supports all of the properties.
     microversion: ClassVar[str] = ""
     # Heat attribute name -> API field name, where they differ.
@@ -95,12 +95,12 @@ class RestResource(ResourceType):
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once the status is not busy. Raises Refused for a failed status."""
-        if not self.busy:
+        if not self.busy_statuses:
             return True
         current = await self.show(context)
-        if current["status"] in self.failed:
+        if current["status"] in self.failed_statuses:
             raise Refused("Failed", self.failure_reason(current))
-        return current["status"] not in self.busy
+        return current["status"] not in self.busy_statuses
 
     def failure_reason(self, current: Mapping[str, Any]) -> str:
         """Return the service's failure message, or else describe the status."""
@@ -121,7 +121,7 @@ class RestResource(ResourceType):
         """Send the changed properties to the service."""
         if body := await self.request_body(context, changed):
             await self.request(
-                context, self.method, f"{self.path}/{context.id}", {self.singular: body}
+                context, self.update_method, f"{self.path}/{context.id}", {self.singular: body}
             )
 
     async def remove(self, context: ResourceContext) -> None:
@@ -149,7 +149,7 @@ class RestResource(ResourceType):
     async def check_health(self, context: ResourceContext) -> None:
         """Raise Refused if the resource is missing or has failed."""
         current = await self.show(context)
-        if self.failed and current["status"] in self.failed:
+        if self.failed_statuses and current["status"] in self.failed_statuses:
             raise Refused("Failed", self.failure_reason(current))
 
     def preview_attributes(

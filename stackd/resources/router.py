@@ -421,7 +421,10 @@ class ServerFloatingIP(FloatingIP):
     required_alternatives = ()
     properties: ClassVar = {"pool": Property(change=REPLACE, refers="network")}
     attribute_fields: ClassVar = {"ip": "floating_ip_address", "pool": "floating_network_id"}
-    attributes: ClassVar = {"ip": "the address", "pool": "its network"}
+    attributes: ClassVar = {
+        "ip": "the floating IP address",
+        "pool": "the ID of the external network",
+    }
 
     async def request_body(
         self, context: ResourceContext, properties: Mapping[str, Any]

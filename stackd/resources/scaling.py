@@ -122,7 +122,7 @@ class ScalingPolicy(Handle):
     }
     attributes: ClassVar = {
         "alarm_url": "the URL that triggers the policy",
-        "signal_url": "the same",
+        "signal_url": "an alias of `alarm_url`",
     }
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
@@ -133,7 +133,7 @@ class ScalingPolicy(Handle):
         """Accept any signal, except one that reports a state other than `alarm`."""
         state = str(payload.get("current") or payload.get("state") or "alarm").lower()
         if state != "alarm":
-            raise Refused("NoAction", f"there is nothing to do for an alarm in state {state[:40]}")
+            raise Refused("NoAction", f"an alarm in state {state[:40]} does not trigger scaling")
         return data, "alarm state changed"
 
     async def apply_signal(self, db: Connection, context: ResourceContext) -> None:
@@ -162,7 +162,7 @@ class ScalingPolicy(Handle):
         )
         while True:  # Mark every enclosing stack as updating too.
             changes: Row = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
-            changes |= {"reason": f"{row['name']} is scaled", "started_us": service.now_us()}
+            changes |= {"reason": f"Scaling group {row['name']}", "started_us": service.now_us()}
             # On failure, roll back to this definition, not an older one.
             changes["previous_definition"] = stack["definition"]
             await stacks.update_stack(db, service, stack, **changes)
@@ -194,7 +194,7 @@ async def _load_group(db: Connection, context: ResourceContext) -> tuple[Row, Ro
     ]
     stack = await stacks.get(db, matches[0]["stack_id"]) if matches else None
     if stack is None or stack["project_id"] != context.stack["project_id"]:
-        raise NotFound("NotFound", f"there is no group {name[:80]}")
+        raise NotFound("NotFound", f"there is no scaling group {name[:80]}")
     _check_scalable(stack)
     return matches[0], stack
 
@@ -206,10 +206,12 @@ def _check_scalable(stack: Row) -> None:
     alarm cannot revive them.
     """
     if stack["status"] == stacks.IN_PROGRESS:
-        raise Refused("ActionInProgress", f"{stack['name']} is currently being changed")
+        raise Refused("ActionInProgress", f"Stack {stack['name']} has an action in progress")
     is_half_restored = restore.order_of(stack["definition"]).get("mark")
     if stack["action"] in {stacks.DELETE, stacks.SUSPEND} or is_half_restored:
-        raise Refused("NoAction", f"{stack['name']} is in {stack['action']}_{stack['status']}")
+        raise Refused(
+            "NoAction", f"Stack {stack['name']} is in status {stack['action']}_{stack['status']}"
+        )
     if _has_unfinished_update(stack):  # Scaling would resume the update, including its deletions.
         text = (
             f"Cannot scale a group of stack {stack['name']}: its last update failed or was "

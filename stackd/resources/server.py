@@ -68,7 +68,8 @@ class Server(RestResource):
 
     path, singular = f"{BASE}/servers", "server"
     reapplied_properties = ("networks",)
-    busy, failed = frozenset({"BUILD", "REBUILD", "RESIZE", "REBOOT"}), frozenset({"ERROR"})
+    busy_statuses = frozenset({"BUILD", "REBUILD", "RESIZE", "REBOOT"})
+    failed_statuses = frozenset({"ERROR"})
     properties: ClassVar = {
         "name": Property(change=IN_PLACE),
         "image": Property(change=IN_PLACE, refers="image"),
@@ -271,7 +272,8 @@ class Server(RestResource):
 
     async def _user_data(self, context: ResourceContext, value: str) -> str:
         """Return the software config with ID `value`, or else `value` itself."""
-        path = f"/orchestration/v1/{context.stack['project_id']}/software_configs/{quote(value, safe='')}"
+        project_id = context.stack["project_id"]
+        path = f"/orchestration/v1/{project_id}/software_configs/{quote(value, safe='')}"
         if len(value) != 36 or " " in value:
             return value
         try:
@@ -290,7 +292,7 @@ class Server(RestResource):
         }
         if not template_ports:
             return True
-        if (await self.show(context))["status"] in self.failed:
+        if (await self.show(context))["status"] in self.failed_statuses:
             policy = context.row["deletion_policy"]
             if policy != "Delete" and (context.row["action"], context.row["status"]) != (
                 CREATE,
@@ -328,7 +330,7 @@ class Server(RestResource):
             return False
         flavor_id = context.data.get("flavor", server["flavor"]["id"])
         if (
-            server["status"] not in {*self.busy, *self.failed}
+            server["status"] not in {*self.busy_statuses, *self.failed_statuses}
             and server["flavor"]["id"] != flavor_id
         ):
             await self._resize(context, flavor_id)
@@ -445,7 +447,7 @@ class Server(RestResource):
                 raise Refused("Failed", f"its image is in status {status}")
             return bool(status == "active")
         server = await self.show(context)
-        if server["status"] in self.failed:
+        if server["status"] in self.failed_statuses:
             raise Refused("Failed", self.failure_reason(server))
         return action == CHECK or server["status"] == STATUS_AFTER_ACTION[action]
 

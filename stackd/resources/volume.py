@@ -35,9 +35,9 @@ class Volume(RestResource):
     path, singular = f"{BASE}/volumes", "volume"
     # Earlier microversions ignore `backup_id` and create an empty volume.
     microversion = "volume 3.47"
-    busy = frozenset({"creating", "downloading", "extending", "restoring-backup"})
-    failed = frozenset({"error", "error_extending", "error_restoring"})
-    undeletable = busy | {
+    busy_statuses = frozenset({"creating", "downloading", "extending", "restoring-backup"})
+    failed_statuses = frozenset({"error", "error_extending", "error_restoring"})
+    undeletable = busy_statuses | {
         "attaching",
         "detaching",
         "reserved",

@@ -175,7 +175,7 @@ class Condition(ResourceType):
             row = await rows.by_id(db, stacks.RESOURCES, name)
             stack = None if row is None else await rows.by_id(db, stacks.TABLE, row["stack_id"])
         if row is None or stack is None or stack["project_id"] != context.stack["project_id"]:
-            raise NotFound("NotFound", f"there is no handle {name[:80]}")
+            raise NotFound("NotFound", f"there is no wait condition handle {name[:80]}")
         return dict(row["data"].get("signals") or {})
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
@@ -213,7 +213,7 @@ class CfnCondition(Condition):
     """AWS::CloudFormation::WaitCondition."""
 
     property_names: ClassVar[tuple[str, str, str]] = ("Handle", "Timeout", "Count")
-    attributes: ClassVar = {**Condition.attributes, "Data": "the same"}
+    attributes: ClassVar = {**Condition.attributes, "Data": "an alias of `data`"}
     properties: ClassVar = {
         "Handle": Property(required=True, change=IN_PLACE),
         "Timeout": Property("number", required=True, change=IN_PLACE),

@@ -9,7 +9,7 @@ import contextlib
 import functools
 import hashlib
 import itertools
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -24,6 +24,12 @@ from stackd.fault import (
 from stackd.template import parameters
 from stackd.template.environment import Environment, is_template, merge_environments
 from stackd.template.functions import attributes_in
+from stackd.template.hidden_values import (
+    SECRET_PREFIX_CHARS,
+    hidden_in,
+    strings_in,
+    without_secrets,
+)
 from stackd.template.hot import (
     ResourceDefinition,
     check_limits,
@@ -53,7 +59,6 @@ REFERENCE = "OS::reference"  # Key in a member's attributes: its reference.
 # In a preview, marks a resource that may gain attributes after the update.
 MORE_ATTRIBUTES_LATER = "OS::later"
 CONSOLE_URLS = "console_urls"  # Server attribute. See `stackd.api.consoles`.
-SECRET_PREFIX_CHARS = 8  # Length of the prefix by which a hidden value is recognised.
 COMPOSITE_TYPES = {  # Parameter types whose values a template can pass on in parts.
     "json": "json",
     **dict.fromkeys(("comma_delimited_list", "CommaDelimitedList"), "comma_delimited_list"),
@@ -204,61 +209,8 @@ def secrets_of(definition: StackDefinition) -> tuple[str, ...]:
         if kind := COMPOSITE_TYPES.get(str(schema.get("type", schema.get("Type")))):
             # The error is reported where the value is used.
             with contextlib.suppress(TemplateFault):
-                secrets.update(_strings_in(parameters.convert_value({"type": kind}, value, name)))
+                secrets.update(strings_in(parameters.convert_value({"type": kind}, value, name)))
     return tuple(sorted(secret for secret in secrets if len(secret) >= SECRET_PREFIX_CHARS // 2))
-
-
-def without_secrets(reason: str, secrets: Iterable[str]) -> str:
-    """Return `reason`, or a generic message if it quotes the start of a secret."""
-    if any(secret[:SECRET_PREFIX_CHARS] in reason for secret in secrets):
-        return (
-            "the request was rejected; the reason is withheld because it contains a hidden "
-            "parameter"
-        )
-    return reason
-
-
-def hidden_in(template: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the schemas of a template's hidden parameters, by name.
-
-    The template does not need to have been validated.
-    """
-    declared = template.get("parameters") or template.get("Parameters") or {}
-    return {
-        name: schema
-        for name, schema in (declared.items() if isinstance(declared, dict) else ())
-        if isinstance(schema, dict)
-        and (schema.get("hidden") or str(schema.get("NoEcho")).lower() == "true")
-    }
-
-
-def without_hidden(
-    definition: Mapping[str, Any], also_hidden: Iterable[str] = ()
-) -> dict[str, Any]:
-    """Return a stored definition without the values of hidden parameters.
-
-    Parameters named in `also_hidden` are removed too.
-    """
-    hidden, environment = (
-        {*hidden_in(definition["template"]), *also_hidden},
-        dict(definition["environment"]),
-    )
-    for part in ("parameters", "parameter_defaults"):
-        values = environment.get(part) or {}
-        environment[part] = {name: value for name, value in values.items() if name not in hidden}
-    return {**definition, "environment": environment}
-
-
-def _strings_in(value: Any) -> Iterator[str]:
-    """Yield `value` as a string, followed by every string nested in it."""
-    yield str(value)
-    pending = [value]
-    while pending:
-        item = pending.pop()
-        if isinstance(item, str):
-            yield item
-        elif isinstance(item, dict | list):
-            pending += item.values() if isinstance(item, dict) else item
 
 
 def _without_expressions(expression: str, data: Any, path: str) -> Any:
@@ -402,9 +354,9 @@ class ResolvedTemplate:
         except RecursionError:
             raise TemplateFault(TOO_DEEP, path) from None
 
-    def restricted_action(self, name: str, changes: Collection[str], *, is_same: bool) -> str:
+    def restricted_action(self, name: str, changes: Collection[str], *, in_place: bool) -> str:
         """Return the action a resource needs if the environment restricts it, else ""."""
-        action = ("update" if changes else "") if is_same else "replace"
+        action = ("update" if changes else "") if in_place else "replace"
         return (
             action
             if action in self.environment.resource_setting(name, "restricted_actions")
@@ -453,7 +405,7 @@ class ResolvedTemplate:
             text[:SECRET_PREFIX_CHARS]: name
             for name, schema in self.template.parameters.items()
             if schema.get("hidden")
-            for text in _strings_in(self.parameters[name])
+            for text in strings_in(self.parameters[name])
             if len(text) >= SECRET_PREFIX_CHARS // 2
         }
 

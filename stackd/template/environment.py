@@ -273,6 +273,8 @@ def merge_environments(
     registry = sections.get("resource_registry", {})
     by_resource = section(registry.get("resources"), "resource_registry.resources")
     if max(len(registry), len(by_resource)) > REGISTRY_MAX:
-        raise TemplateFault(f"it has more than {REGISTRY_MAX} entries", "resource_registry")
+        raise TemplateFault(
+            f"more than {REGISTRY_MAX} entries are not allowed", "resource_registry"
+        )
     _check_resources(by_resource)
     return Environment(**sections)

@@ -234,7 +234,7 @@ def arguments(value: Any, location: str, *names: str, optional: Sequence[str] = 
         TemplateFault: An argument is missing or unknown.
     """
     if not isinstance(value, dict):
-        raise TemplateFault(f"it needs {', '.join(names)}", location)
+        raise TemplateFault(f"expected a map with the keys {', '.join(names)}", location)
     for name in value:
         if name not in names and name not in optional:
             raise TemplateFault(

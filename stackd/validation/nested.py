@@ -57,7 +57,7 @@ def validate(
     ignored_errors = validate_resources(resolved, warning_codes)
     template_in = functools.cache(lambda text: parse_template(load_document(text)))
     for path, resource_type, context in _nested_resources(
-        service, stack, resolved, but=ignored_errors
+        service, stack, resolved, skip=ignored_errors
     ):
         if isinstance(resource_type, TemplateResource):
             try:
@@ -74,13 +74,13 @@ def validate(
 
 
 def _nested_resources(
-    service: Service, stack: Row, resolved: ResolvedTemplate, but: Collection[str] = ()
+    service: Service, stack: Row, resolved: ResolvedTemplate, skip: Collection[str] = ()
 ) -> Iterator[tuple[str, NestedStack, ResourceContext]]:
     """Yield the template path, type and context of each nested stack resource."""
     resolved.reset_budget(resolved.evaluate)
     for name, resource in resolved.resources.items():
         type_name = resolved.environment.type_of(name, resource.type)
-        if name in but or not isinstance(resource_type_of(type_name, name), NestedStack):
+        if name in skip or not isinstance(resource_type_of(type_name, name), NestedStack):
             continue
         _, resource_type, properties = resolve_resource(resolved, name)
         assert isinstance(resource_type, NestedStack), "external_id is rejected for nested stacks"
@@ -91,7 +91,8 @@ def _nested_resources(
             "resolved_type": type_name,
         }
         row |= {"physical_id": None, "data": {}}
-        path = f"resources.{name}<{type_name if isinstance(resource_type, TemplateResource) else 'nested_stack'}>"
+        label = type_name if isinstance(resource_type, TemplateResource) else "nested_stack"
+        path = f"resources.{name}<{label}>"
         yield path, resource_type, ResourceContext(service, stack, row, properties)
 
 
@@ -107,7 +108,7 @@ class _TreeValidator:
 
     def check(self, stack: Row, resolved: ResolvedTemplate, depth: int) -> None:
         """Validate a stack recursively, raising TemplateFault for the first error."""
-        validate_resources(resolved, is_within=bool(depth))
+        validate_resources(resolved, is_nested=bool(depth))
         self._chars_left -= resolved.output_size if depth else 0
         for path, resource_type, context in _nested_resources(self._service, stack, resolved):
             try:
@@ -181,20 +182,22 @@ def _prefix_error(path: str, error: Refused) -> TemplateFault:
     return TemplateFault(f"{path}{separator}{error.message}", kind=error.code)
 
 
-def _condition_strings(raw: Any, *, is_within: bool = False) -> Iterator[str]:
+def _condition_strings(raw: Any, *, in_condition: bool = False) -> Iterator[str]:
     """Yield all strings in a template's named and inline conditions.
 
     They include the names of the parameters that the conditions use.
     """
-    if isinstance(raw, str) and is_within:
+    if isinstance(raw, str) and in_condition:
         yield raw
     elif isinstance(raw, list):
         for item in raw:
-            yield from _condition_strings(item, is_within=is_within)
+            yield from _condition_strings(item, in_condition=in_condition)
     elif isinstance(raw, dict):
         for key, item in raw.items():
             if key in IF_FUNCTIONS and isinstance(item, list):
-                yield from _condition_strings(item[:1], is_within=True)
-                yield from _condition_strings(item[1:], is_within=is_within)
+                yield from _condition_strings(item[:1], in_condition=True)
+                yield from _condition_strings(item[1:], in_condition=in_condition)
             else:
-                yield from _condition_strings(item, is_within=is_within or key in CONDITION_KEYS)
+                yield from _condition_strings(
+                    item, in_condition=in_condition or key in CONDITION_KEYS
+                )

@@ -99,7 +99,7 @@ def steps(
         if in_place and live is not None:
             check_supported(name, resolved.resources[name].type, property_changes, after)
         if row["physical_id"] and (
-            action := resolved.restricted_action(name, property_changes, is_same=in_place)
+            action := resolved.restricted_action(name, property_changes, in_place=in_place)
         ):
             entry["restricted"] = action  # The update would fail at this resource.
         if not in_place:

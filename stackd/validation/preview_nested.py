@@ -94,7 +94,10 @@ async def _preview_stack(
 async def _unchanged_references(
     service: Service, stack: Row, resolved: ResolvedTemplate, resources: list[Row]
 ) -> dict[str, Row]:
-    """Return `references.equivalent_properties` by row ID, for values that no other resource determines."""
+    """Return `references.equivalent_properties` by row ID.
+
+    Only values that do not depend on another resource are included.
+    """
     result = {}
     for row in resources:
         name = row["name"]

@@ -336,7 +336,7 @@ class CatchUp:
         """
         frame = await call_with_timeout(target.link, operation, target.device, head)
         if frame.status != wire.OK:
-            raise Unavailable("NoAnswer", f"device {target.device} answers {frame.status}")
+            raise Unavailable("NoAnswer", f"device {target.device} returned status {frame.status}")
         if frame.epoch < self._epoch.number:
             raise Unavailable("OldRing", f"device {target.device} is at epoch {frame.epoch}")
         return frame

@@ -161,7 +161,11 @@ async def heal(
             for lost in damages.registers:
                 await registers.relearn(device, lost)
         except RingstackError as error:
-            log.debug("healing of device %d failed: %s", device.device, error.message)
+            log.debug(
+                "replacing the damaged records of device %d failed: %s",
+                device.device,
+                error.message,
+            )
     return Healed(pieces.restored + registers.copied, pieces.postponed)
 
 
@@ -212,7 +216,7 @@ class Agent:
             self.last_result = result
             if result.registers or result.blobs or result.handoffs:
                 log.info(
-                    "repaired %d registers and %d blobs, took %d handoffs to their primary devices",
+                    "repaired %d registers and %d blobs, released %d handoff copies",
                     result.registers,
                     result.blobs,
                     result.handoffs,

@@ -50,7 +50,7 @@ async def call_device(link: Link, operation: int, device: int, head: bytes) -> F
     """Call a device and return the response frame. Raise Unavailable on failure."""
     frame = await call_with_timeout(link, operation, device, head)
     if frame.status not in {wire.OK, wire.STALE}:
-        raise Unavailable("NoAnswer", f"device {device} answers {frame.status}")
+        raise Unavailable("NoAnswer", f"device {device} returned status {frame.status}")
     return frame
 
 

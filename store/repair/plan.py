@@ -83,7 +83,9 @@ def plan_piece_repair(
         policy = policies.get(policy_id)
         if policy is None:
             continue
-        view = _Partition(epoch, policy, partition, whole=is_full_copy, rows=rows, tables=tables)
+        view = _Partition(
+            epoch, policy, partition, full_copy=is_full_copy, rows=rows, tables=tables
+        )
         fills += view.fills(local)
         releases += [
             Release(policy_id, partition, device, piece)
@@ -103,14 +105,14 @@ class _Partition:
         policy: Policy,
         partition: int,
         *,
-        whole: bool,
+        full_copy: bool,
         rows: Mapping[PieceSlot, maintenance_wire.PiecesRow],
         tables: Mapping[int, DeviceSummary],
     ) -> None:
         self._policy = policy
         self._partition = partition
         self._rows = rows
-        self._layout = layout_for(policy, whole=whole)
+        self._layout = layout_for(policy, full_copy=full_copy)
         devices = epoch.primaries(partition, policy.width)
         primary_slots = [
             (device.id, piece) for device, piece in zip(devices, self._layout.pieces, strict=False)

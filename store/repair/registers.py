@@ -175,7 +175,7 @@ class RegisterRepair:
             last = peer_page.rows[-1].name.encode() if peer_page.rows else b""
             lagging: list[Register] = []
             if (
-                await self._list_page(device, range_id, marker, alone=True)
+                await self._list_page(device, range_id, marker, digest_only=True)
             ).digest != peer_page.digest:
                 beyond = last + b"\0" if peer_page.truncated else b""
                 local_page = await self._list_page(device, range_id, marker, beyond)
@@ -207,11 +207,11 @@ class RegisterRepair:
         marker: bytes,
         end_marker: bytes = b"",
         *,
-        alone: bool = False,
+        digest_only: bool = False,
     ) -> wire.Page[object]:
         """List names after `marker`, up to `end_marker` or one page.
 
-        With `alone`, fetch only their digest.
+        With `digest_only`, fetch only their digest.
         """
         call = wire.ListCall(
             range_id,
@@ -223,7 +223,7 @@ class RegisterRepair:
             end_marker,
             ROWS_PAGE if not end_marker else 10 * ROWS_PAGE,
             reverse=False,
-            digest_only=alone,
+            digest_only=digest_only,
             dead=True,
         )
         body = await call_for_body(target.link, wire.LIST, target.device, wire.encode(call))

@@ -53,7 +53,7 @@ async def resync_device(
         head = wire.encode(maintenance_wire.Relearned(doubt))
         await call_for_body(device.link, wire.RELEARNED, device.device, head)
     except RingstackError as error:
-        log.info("device %d is still in doubt: %s", device.device, error.message)
+        log.info("device %d is not fully resynchronised yet: %s", device.device, error.message)
         return False
     cluster.doubts.pop((device.device, doubt), None)
     log.warning("device %d is fully resynchronised", device.device)

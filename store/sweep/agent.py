@@ -67,7 +67,7 @@ async def _orphan_loop(cluster: Cluster, node: str) -> None:
             if await sweep.is_due(SWEEP_EVERY_US):
                 _log_pass(await sweep.run_pass())
         except RingstackError as error:
-            log.debug("no sweep yet: %s", error.message)
+            log.debug("the sweep could not run: %s", error.message)
 
 
 async def _collect_urgently(sweep: OrphanSweep, capacity: Capacity) -> None:
@@ -103,5 +103,5 @@ def _log_pass(result: SweepResult) -> None:
     log.info(
         "sweep %d: %d old blobs checked, %d dropped%s",
         *(result.generation, result.scanned, result.dropped),
-        f"; put off: {result.problem}" if result.problem else "",
+        f"; postponed: {result.problem}" if result.problem else "",
     )

@@ -173,7 +173,7 @@ class OrphanSweep:
         ):
             raise Corrupt("Spoiled", f"device {target.device} has lost a record that was replaced")
         if frame.status != wire.OK:
-            raise Unavailable("NoAnswer", f"device {target.device} answers {frame.status}")
+            raise Unavailable("NoAnswer", f"device {target.device} returned status {frame.status}")
         if frame.epoch != self._epoch or self._cluster.epoch.number != self._epoch:
             raise Unavailable("OtherRing", "the ring changed")
         return frame

@@ -243,5 +243,5 @@ async def call_replica(target: Target, operation: int, head: bytes) -> bytes | m
     """
     frame = await call_with_timeout(target.link, operation, target.device, head)
     if frame.status != wire.OK:
-        raise Unavailable("NoAnswer", f"device {target.device} answers {frame.status}")
+        raise Unavailable("NoAnswer", f"device {target.device} returned status {frame.status}")
     return frame.body

@@ -19,7 +19,7 @@ from websockets import ConnectionClosed, Origin
 from websockets.asyncio.client import connect
 
 from cli.cloud import self_signed
-from cli.cloud.up import free_port
+from cli.cloud.ports import free_port
 from core.installation import Installation
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, create_file_tree, differences

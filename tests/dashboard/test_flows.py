@@ -105,7 +105,7 @@ FLOWS = {
     ),
     "user deleted": deleting("users", "user"),
     "limits": Flow(
-        "project/{project}/limits", "Update quotas", "change", "limits",
+        "project/{project}/limits", "Update quotas", "update", "limits",
         "Servers.cores=40 Volumes.volumes=20 Networks.network=10",
     ),
     "limit of objects": Flow(
@@ -125,7 +125,7 @@ FLOWS = {
     "image opened": Flow("image/{image}", "Update", "visibility", "image", "visibility=community"),
     "image deleted": Flow("image/{image}", "Delete", "delete", "image", first=("Delete…",)),
     "image of an address": Flow(
-        "images/new", "Import", "address", "image", "name={name} url={url}", "FORMAT=raw URL={url}",
+        "images/new", "Import", "URL", "image", "name={name} url={url}", "FORMAT=raw URL={url}",
     ),
     "network": Flow("networks", "Create network", "create", "network subnet port", NAMED),
     "router left": Flow(
@@ -155,7 +155,7 @@ FLOWS = {
     "server unguarded": Flow(
         GUARD, "Remove", "remove", "server", "", "SERVER={name}", ("Select {name}",),
     ),
-    "address": Flow(SERVER, "Associate floating IP", "address", "address"),
+    "address": Flow(SERVER, "Associate floating IP", "floating IP", "address"),
     "address detached": Flow(
         "addresses", "Disassociate", "disassociate", "address", "", "ADDRESS={address}",
     ),
@@ -207,7 +207,7 @@ FLOWS = {
     "volume deleted": deleting("volumes", "volume", "{name} restored"),
     "stopped": Flow(SERVER, "Stop", "stop", "server"),
     "image of a server": Flow(
-        SERVER, "Create snapshot", "image", "image", "name={name}-kept", "NAME={name}-kept",
+        SERVER, "Create snapshot", "snapshot", "image", "name={name}-kept", "NAME={name}-kept",
     ),
     "started": Flow(SERVER, "Start", "start", "server"),
     "server deleted": deleting("servers", "server"),
@@ -222,7 +222,7 @@ FLOWS = {
         "KEY=size VALUE=2",
     ),
     "stack of another template": Flow(
-        "stack/{stack}", "Update stack", "change", "stack parameters",
+        "stack/{stack}", "Update stack", "update", "stack parameters",
         "template='{template}description: new'", "TEMPLATE={hot}.new",
     ),
     "stack deleted": deleting("stacks", "stack"),

@@ -119,11 +119,16 @@ def test_volume_list_does_not_repeat_all_servers() -> None:
     }
     rows = [{**volume, "id": str(at)} for at in range(100)]
     rows[7]["attachments"] = [{"server_id": "server-7"}]
-    variables = {"rows": rows, "names": {}, "more": "", "snapshots": [], "passing": False}
+    variables = {"rows": rows, "names": {}, "more": "", "snapshots": [], "is_changing": False}
     session = Session("", "", "a", "", "p")
     servers = {f"server-{at}": f"name-{at}." for at in range(1000)}
     text = TEMPLATES.get_template("volumes.html").render(
-        session=session, projects=[], message="", servers=servers, visit={"query": {}}, **variables
+        session=session,
+        projects=[],
+        message="",
+        servers=servers,
+        page_request={"query": {}},
+        **variables,
     )
     assert re.findall(r"name-\d+", text) == ["name-7"]
 

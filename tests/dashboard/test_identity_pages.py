@@ -170,7 +170,7 @@ def test_domain_manager_needs_no_project(site: ConsoleHarness, admin: ConsoleUse
     site.run(_manage_domain(site, "steward"))
     steward = ConsoleUser(site, "steward", password)
     assert "You are not a member of any project" in steward.get("/console/people").main
-    assert "users have an account" in steward.get("/console/users").main
+    assert "user accounts" in steward.get("/console/users").main
     project_path = steward.post("/console/projects", name="gemini").path
     assert login_details(steward.post(project_path, name="neil", role="member"))["Name"] == "neil"
 

@@ -35,7 +35,7 @@ def test_overview_page_depends_on_role(admin: Visitor, cloud: RunningCloud) -> N
     member = Visitor(cloud)
     member.log_in("demo", Installation(cloud.data).secrets().demo_key)
     page = member.get("/console/overview")
-    assert (page.status, page.values("//h1/text()")) == (200, ["All is well in demo"])
+    assert (page.status, page.values("//h1/text()")) == (200, ["No issues found in demo"])
     assert "disks" not in page.main
     assert not page.values("//nav//a[text()='Ring']")
     refused = member.get("/console/ring")

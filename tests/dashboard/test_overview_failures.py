@@ -17,7 +17,7 @@ FAILING_TEMPLATE = {
 
 def test_failures_appear_in_the_list_and_the_headline(own_site: ConsoleHarness) -> None:
     member = ConsoleUser(own_site, "demo", "demo")
-    assert member.get("/console/overview").values("//h1/text()")[0].startswith("All is well")
+    assert member.get("/console/overview").values("//h1/text()")[0].startswith("No issues found")
 
     member.post("/console/stacks", name="app", template=json.dumps(FAILING_TEMPLATE))
     page = member.until("/console/overview", "Stack app has failed")

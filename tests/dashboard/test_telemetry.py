@@ -159,7 +159,7 @@ def test_bucket_metrics_count_s3_and_swift_traffic(tmp_path: Path) -> None:
             status, _ = await apps.request(context, "POST", "/metric/host/node1/traffic", report)
             return Reply(status, {}, b"")
 
-        site.run(objects.traffic.tell(send))
+        site.run(objects.traffic.report(send))
         site.env.advance(1)
         page = person.get(metrics_path).main
         assert "max 200 B/s" in page

@@ -106,7 +106,7 @@ THING = ObjectSchema(
         "enabled": schema.boolean,
         "count": schema.integer(0, 9),
         "kind": schema.choice("a", "b"),
-        "tags": schema.array(schema.text(1, 3), most=2, unique=True),
+        "tags": schema.array(schema.text(1, 3), maximum=2, unique=True),
         "more": schema.nullable(schema.any_object),
         "url": schema.URL,
     },

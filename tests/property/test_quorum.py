@@ -68,11 +68,11 @@ def test_write_state_is_correct_for_any_event_order(
 def test_replicas_need_a_strict_majority(replicas: int) -> None:
     """Guarantee G1: any two write quorums of replicas intersect."""
     policy = Policy(0, "p", "replicated", replicas=replicas)
-    assert replicas / 2 < layout_for(policy, whole=False).needed <= replicas
+    assert replicas / 2 < layout_for(policy, full_copy=False).needed <= replicas
 
 
 @given(st.integers(1, 20), st.integers(1, 12))
 def test_fragments_survive_one_loss_after_acknowledgement(k: int, m: int) -> None:
     """Guarantee G1: a write needs k+1 fragments, or k with only one parity fragment."""
     policy = Policy(0, "p", "erasure", data=k, parity=m, codec="zfec")
-    assert layout_for(policy, whole=False).needed == k + (m > 1)
+    assert layout_for(policy, full_copy=False).needed == k + (m > 1)

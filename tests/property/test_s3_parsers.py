@@ -175,7 +175,7 @@ CHUNKY = st.lists(
 def decoder_of(mode: str, length: int) -> Decoder:
     chain = SignatureChain(b"k", "t", "s", "seed") if mode != chunked.UNSIGNED_TRAILER else None
     announced = frozenset({"x-amz-checksum-crc32"}) if mode != chunked.SIGNED else frozenset()
-    return Decoder(mode, length, chain=chain, announced=announced)
+    return Decoder(mode, length, chain=chain, declared_trailers=announced)
 
 
 @given(mode=MODES, pieces=CHUNKY, length=st.integers(0, 40))

@@ -16,7 +16,7 @@ from volume.contract import BLOCK_BYTES
 from volume.entry import DATA, MOVE, Entry, EntryRun
 from volume.extent_map import ExtentMap
 from volume.leaf import Leaf
-from volume.log_state import Progress
+from volume.log_state import LogState
 from volume.space_accounting import Ledger, RetainedPosition
 
 LEAF = 16
@@ -185,7 +185,7 @@ def test_ledger_counts_match_map_references(
 
     Dead objects are those that the map does not reference.
     """
-    progress = Progress(ExtentMap(LEAF), Ledger(1), 0, 0)
+    progress = LogState(ExtentMap(LEAF), Ledger(1), 0, 0)
     for number, pieces in enumerate(work, 1):
         offset, written = 0, []
         move = data.draw(st.booleans())

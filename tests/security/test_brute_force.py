@@ -215,13 +215,13 @@ class Crowd:
         self.done = asyncio.Semaphore(0)
         self.tasks: list[asyncio.Task[None]] = []
 
-    async def _visit(self, login_source: LoginSource, familiar: bool) -> None:
-        async with self.turns.slot(login_source, familiar=familiar):
+    async def _visit(self, login_source: LoginSource, known_source: bool) -> None:
+        async with self.turns.slot(login_source, known_source=known_source):
             self.served.append(login_source.name)
             await self.done.acquire()
 
-    async def come(self, source: str, name: str, *, familiar: bool = False) -> None:
-        self.tasks.append(asyncio.create_task(self._visit(LoginSource(source, name), familiar)))
+    async def come(self, source: str, name: str, *, known_source: bool = False) -> None:
+        self.tasks.append(asyncio.create_task(self._visit(LoginSource(source, name), known_source)))
         await asyncio.sleep(0)
 
     async def serve(self, count: int) -> None:
@@ -271,10 +271,10 @@ def test_flooding_address_is_rejected_except_for_known_users() -> None:
         for number in range(WAITING_MAX + 1):
             await crowd.come("flood", f"guess{number}")
         with pytest.raises(Fault) as refused:
-            async with crowd.turns.slot(LoginSource("flood", "one more"), familiar=False):
+            async with crowd.turns.slot(LoginSource("flood", "one more"), known_source=False):
                 pass
         assert (refused.value.status, refused.value.headers) == (429, (("Retry-After", "1"),))
-        await crowd.come("flood", "customer", familiar=True)
+        await crowd.come("flood", "customer", known_source=True)
         await crowd.come("home", "stranger")
         await crowd.serve(3)
         assert {"customer", "stranger"} <= set(crowd.served[:4])

@@ -51,7 +51,9 @@ class Cloud:
         caller = caller_of(verified)
         if rules:
             access_rules = [AccessRule("object-store", *rule) for rule in rules]
-            caller = caller._replace(covers=partial(permits, access_rules, "object-store"))
+            caller = caller._replace(
+                access_rules_allow=partial(permits, access_rules, "object-store")
+            )
         self.gate.callers[token] = caller
         if verified.project_domain_id != "default":
             self.gate.domains[caller.account] = verified.project_domain_id

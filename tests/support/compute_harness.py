@@ -374,7 +374,7 @@ class ComputeHarness:
         files.mkdir()
         memory = NvramStore(files, ComputeApiClient(InProcessLink(self, name), name))
         commands = CommandLog(self.directory / f"{name}.json")
-        agent = Agent(name, fake, api, commands, memory=memory)
+        agent = Agent(name, fake, api, commands, nvram=memory)
         self.fakes[name], self.apis[name], self.agents[name] = fake, api, agent
         self.freezers[name] = Freezer(lambda _: fake, files)
         self.run(agent.reconcile_once())

@@ -13,7 +13,18 @@ from tests.support.running_cloud import BIN
 
 pytestmark = pytest.mark.slow
 
-SHORT = ("--nodes", "3", "--objects", "60", "--hold", "2", "--rate", "40", "--whole", "60")
+SHORT = (
+    "--nodes",
+    "3",
+    "--objects",
+    "60",
+    "--hold",
+    "2",
+    "--rate",
+    "40",
+    "--replication-timeout",
+    "60",
+)
 
 
 @pytest.mark.long

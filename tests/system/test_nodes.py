@@ -186,7 +186,7 @@ def well(cloud: RunningCloud, *, devices: int, nodes: int) -> bool:
     On a busy machine they may be slow to respond.
     """
     report = cloud.command("doctor", check=False)
-    return report.count("registers") == devices and report.count("answers, ring") == nodes
+    return report.count("registers") == devices and report.count("responds, ring epoch") == nodes
 
 
 def refused(cloud: RunningCloud, *arguments: str) -> str:

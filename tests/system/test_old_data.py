@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.cloud.up import free_port
+from cli.cloud.ports import free_port
 from tests import old_data
 from tests.old_data import contents as was
 from tests.support.running_cloud import RunningCloud

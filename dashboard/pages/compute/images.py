@@ -177,7 +177,7 @@ async def image(context: PageRequest, message: str = "") -> Response:
         members=members,
         users=users,
         is_own=image_info["owner"] == context.session.project_id,
-        place=image_url(image_info["id"]),
+        resource_url=image_url(image_info["id"]),
         message=message,
     )
 

@@ -357,7 +357,7 @@ async def server(context: PageRequest, private_key: str = "") -> Response:
         free=[volume for volume in volumes if volume["status"] == "available"],
         log=log,
         private_key=private_key,
-        place=server_url(server_info["id"]),
+        resource_url=server_url(server_info["id"]),
     )
 
 
@@ -408,7 +408,7 @@ async def serial(context: PageRequest) -> Response:
     template_vars = {
         "server": server_info,
         "state": state_of(server_info),
-        "place": server_url(server_info["id"]),
+        "resource_url": server_url(server_info["id"]),
     }
     return await show(context, "serial.html", line=console_url, log=log, **template_vars)
 

@@ -110,9 +110,9 @@ async def stack(context: PageRequest, message: str = "", changes: Any = None) ->
         context,
         "stack.html",
         400 if message else 200,
-        one=stack_info,
+        stack=stack_info,
         resources=resources["resources"],
-        drawn=stack_graph.layout(resources["resources"]),
+        graph=stack_graph.layout(resources["resources"]),
         events=events["events"],
         is_changing=stack_info["stack_status"].endswith("IN_PROGRESS")
         and changes is None

@@ -17,13 +17,15 @@ PASSWORD_BYTES = 12
 class IdentityClient(NamedTuple):
     """Client for the users, groups, projects and roles that `token` can access."""
 
-    visit: PageRequest
+    page_request: PageRequest
     token: str
 
     async def request(self, method: str, path: str, body: Any = None) -> Any:
         """Call a path below `/v3` and return the body, or raise RingstackError."""
         headers = {"x-auth-token": self.token}
-        reply = await self.visit.call_api(method, f"/identity/v3{path}", body, headers=headers)
+        reply = await self.page_request.call_api(
+            method, f"/identity/v3{path}", body, headers=headers
+        )
         return raise_for_status(SERVICE, reply).body
 
 

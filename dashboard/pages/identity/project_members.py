@@ -154,7 +154,7 @@ async def _add_user(
     Return the login details of a new user, otherwise None. A new user is deleted again if the grant
     fails.
     """
-    context = identity.visit
+    context = identity.page_request
     name, domain_id = context.field("name").strip(), project["domain_id"]
     try:
         assignee_id = await _find_id(identity, "user", name, domain_id)

@@ -219,7 +219,7 @@ async def limits(context: PageRequest, message: str = "") -> Response:
         ),
         message=message,
         people=members_url(context, project["id"]),
-        place=f"{PREFIX}/project/{quote(project['id'], safe='')}/limits",
+        resource_url=f"{PREFIX}/project/{quote(project['id'], safe='')}/limits",
         **template_vars,
     )
 

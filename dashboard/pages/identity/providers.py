@@ -122,7 +122,7 @@ async def provider(context: PageRequest, message: str = "") -> Response:
         provider=body["identity_provider"],
         protocols=protocols["protocols"],
         mappings=mappings["mappings"],
-        place=page_url("provider", name),
+        resource_url=page_url("provider", name),
         message=message,
     )
 
@@ -156,7 +156,7 @@ async def mapping(context: PageRequest, message: str = "") -> Response:
         400 if message else 200,
         name=mapping_info["id"],
         rules=context.field("rules") or rules,
-        place=page_url("mapping", name),
+        resource_url=page_url("mapping", name),
         message=message,
     )
 

@@ -94,7 +94,7 @@ async def topology(context: PageRequest) -> Response:
         rows=rows[:TOPOLOGY_NODES_MAX],
         more=max(0, len(rows) - TOPOLOGY_NODES_MAX),
         width=network_topology.width(rows[:TOPOLOGY_NODES_MAX]),
-        high=network_topology.ROW_HEIGHT,
+        row_height=network_topology.ROW_HEIGHT,
     )
 
 

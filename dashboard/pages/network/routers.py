@@ -65,7 +65,7 @@ async def router(context: PageRequest, message: str = "") -> Response:
             for subnet in subnets_by_id.values()
             if subnet["id"] not in attached_ids and subnet["project_id"] == project_id
         ],
-        place=f"{PREFIX}/router/{router_id}",
+        resource_url=f"{PREFIX}/router/{router_id}",
         message=message,
     )
 

@@ -167,7 +167,7 @@ async def group(context: PageRequest, message: str = "") -> Response:
         },
         kinds=RULE_PRESETS,
         form={name: context.field(name) for name in FIELDS},
-        place=f"{PREFIX}/security-group/{name}",
+        resource_url=f"{PREFIX}/security-group/{name}",
         message=message,
     )
 

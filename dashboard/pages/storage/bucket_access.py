@@ -69,7 +69,7 @@ async def bucket_access(
         400 if message else 200,
         projects=projects,
         bucket=bucket.name,
-        place=bucket_url(bucket.name),
+        resource_url=bucket_url(bucket.name),
         lines=lines,
         summary=permissions.summary(lines, context.session.project_name),
         is_blocked=block_settings == frozenset(BLOCK_SETTINGS),

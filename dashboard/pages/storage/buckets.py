@@ -156,7 +156,7 @@ async def bucket(context: PageRequest) -> Response:
         rows=rows[:ROWS_MAX],
         more=rows[ROWS_MAX - 1].name if len(rows) > ROWS_MAX else "",
         path=breadcrumbs(name, prefix),
-        place=bucket_url(name),
+        resource_url=bucket_url(name),
     )
 
 
@@ -216,7 +216,7 @@ async def object_detail(context: PageRequest, link: str = "", lifetime: str = ""
         name=name,
         label=name.removeprefix(folder),
         path=breadcrumbs(bucket, folder),
-        place=bucket_url(bucket),
+        resource_url=bucket_url(bucket),
         object_exists=headers is not None,
         facts=properties,
         own=user_metadata,
@@ -381,7 +381,7 @@ async def delete(context: PageRequest) -> Response:
         "bucket": bucket,
         "prefix_in": prefix,
         "path": breadcrumbs(bucket, prefix),
-        "place": bucket_url(bucket),
+        "resource_url": bucket_url(bucket),
     }
     if context.field("sure") != "yes":
         versioning = await (await bucket_of(context)).configuration("versioning")

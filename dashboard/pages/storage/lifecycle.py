@@ -50,7 +50,7 @@ async def lifecycle(context: PageRequest, message: str = "") -> Response:
         "lifecycle.html",
         400 if message else 200,
         bucket=bucket.name,
-        place=bucket_url(bucket.name),
+        resource_url=bucket_url(bucket.name),
         rules=[describe_rule(rule) for rule in config.find_all("Rule")] if config else [],
         keeps_versions=bool(versioning and versioning.text_at("Status")),
         form=form,

@@ -34,7 +34,7 @@ _GRANTS = {  # Permissions of the bucket ACL.
 
 
 class Permission(NamedTuple):
-    """One permission. `statement` identifies the policy statement that grants it; see `statement_hash`."""
+    """A permission. `statement` is the `statement_hash` of the policy statement that grants it."""
 
     principal: str
     actions: str
@@ -215,7 +215,7 @@ def _describe_actions(actions: Sequence[str]) -> str:
     }
     if "s3:*" in canonical_actions:
         return _ACTION_LABELS["s3:*"]
-    phrases = [words for action, words in _ACTION_LABELS.items() if action in canonical_actions]
+    phrases = [label for action, label in _ACTION_LABELS.items() if action in canonical_actions]
     others = ", ".join(sorted(canonical_actions - _ACTION_LABELS.keys()))
     return ", ".join([*phrases, *([f"use {others} with"] if others else [])])
 

@@ -35,7 +35,7 @@ async def protection(context: PageRequest, message: str = "") -> Response:
         "protection.html",
         400 if message else 200,
         bucket=bucket.name,
-        place=bucket_url(bucket.name),
+        resource_url=bucket_url(bucket.name),
         message=message,
         keeps_versions=versioning is not None and versioning.text_at("Status") == "Enabled",
         is_locked=lock is not None,

@@ -124,7 +124,7 @@ class Bucket:
     """S3 client for one bucket of the user's project."""
 
     def __init__(self, context: PageRequest, account: Account, name: str) -> None:
-        self._visit = context
+        self._page_request = context
         self._account = account
         self.name = name
 
@@ -143,9 +143,9 @@ class Bucket:
 
         Raises NotFound, Refused or Unavailable with the API's error code and message.
         """
-        console = self._visit.console
+        console = self._page_request.console
         full_query = {
-            "x-amz-expected-bucket-owner": self._visit.session.project_id,
+            "x-amz-expected-bucket-owner": self._page_request.session.project_id,
             **(query or {}),
         }
         url = signed_url(

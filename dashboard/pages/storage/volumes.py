@@ -163,7 +163,7 @@ async def volume(context: PageRequest, message: str = "") -> Response:
         is_changing=any(
             item["status"] in TRANSIENT_STATES for item in (volume_info, *snapshots["snapshots"])
         ),
-        place=f"{PREFIX}/volume/{volume_id}",
+        resource_url=f"{PREFIX}/volume/{volume_id}",
         message=message,
     )
 

@@ -33,7 +33,7 @@ async def website(context: PageRequest, message: str = "", failed_action: str = 
         "website.html",
         400 if message else 200,
         bucket=bucket.name,
-        place=bucket_url(bucket.name),
+        resource_url=bucket_url(bucket.name),
         address=website_url(context, bucket.name),
         is_site=website_config is not None,
         is_open=is_open,

@@ -76,7 +76,7 @@ async def alarms(context: PageRequest, message: str = "") -> Response:
         meters=METERS,
         sides=COMPARISON_LABELS,
         severities=SEVERITIES,
-        words=STATE_LABELS,
+        state_labels=STATE_LABELS,
         submitted=form_values,
         message=message,
     )
@@ -103,13 +103,13 @@ def _describe_change(row: dict[str, Any]) -> str:
     detail = row["detail"]
     decoded = msgspec.json.decode(detail) if isinstance(detail, str) and detail else detail
     if row["type"] == "creation":
-        return "made"
+        return "Created"
     if row["type"] == "action failed":
         return f"Could not notify {decoded['action']}: {decoded['reason']}"
     if isinstance(decoded, dict) and "state" in decoded:
         reason = str(decoded.get("transition_reason") or "")
         return f"{STATE_LABELS.get(str(decoded['state']), decoded['state'])}: {reason}".rstrip(": ")
-    return "changed"
+    return "Updated"
 
 
 async def alarm(context: PageRequest) -> Response:
@@ -122,13 +122,13 @@ async def alarm(context: PageRequest) -> Response:
     return await show(
         context,
         "alarm.html",
-        one=alarm_info,
+        alarm=alarm_info,
         rule=alarm_info.get(f"{alarm_info['type']}_rule", {}),
         history=[(row["timestamp"], _describe_change(row)) for row in history],
         meters=METERS,
         sides=COMPARISON_LABELS,
         severities=SEVERITIES,
-        words=STATE_LABELS,
+        state_labels=STATE_LABELS,
     )
 
 

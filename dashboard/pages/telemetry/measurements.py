@@ -95,7 +95,7 @@ TRAFFIC = ChartSpec(
     _speed,
 )
 REQUESTS = ChartSpec(
-    "Requests per minute", {"answered": f"{BUCKET_METER_PREFIX}api.request"}, _format_rate
+    "Requests per minute", {"requests": f"{BUCKET_METER_PREFIX}api.request"}, _format_rate
 )
 BUCKET_CHARTS = (
     TRAFFIC,
@@ -217,7 +217,7 @@ async def server(context: PageRequest) -> Response:
         context,
         "measurements.html",
         server=server_info,
-        place=page_url,
+        resource_url=page_url,
         **chart_context(SERVER_CHARTS, lines, time_range),
     )
 

@@ -91,7 +91,7 @@ def test_injected_inconsistencies_are_detected_and_repaired(site: ComputeHarness
         "attachment-of-deleted-server",
         "interface-addresses",
         "port-of-deleted-server",
-        "room-counted-wrongly",
+        "usage-mismatch",
     }
     repair(site)
     assert codes(site) == []
@@ -110,7 +110,7 @@ def test_unknown_data_and_guests_are_removed_only_by_id(site: ComputeHarness) ->
     site.run(images.create("image-lost", GIB))
     host = site.fakes[site.show(name)["OS-EXT-SRV-ATTR:host"]]
     host.machines["stranger"] = host.machines[name]
-    expected = ["image-left-over", "machine-unknown", "volume-left-over"]
+    expected = ["guest-unknown", "orphaned-image-data", "orphaned-volume-data"]
     assert codes(site) == expected
     assert repair(site).mended == ()
     assert codes(site) == expected

@@ -124,7 +124,7 @@ CASES: list[tuple[str, Edits, str]] = [
     ("backup-without-data", {("backup", 0): None}, "backup b (B) of volume W"),
     ("image-without-data", {("data", 3): None}, "image debian (M) is active, but the ring"),
     (
-        "volume-left-over",
+        "orphaned-volume-data",
         {"data": {"id": "Z", "service": "block-storage", "size": 4096}},
         (
             "the ring stores volume Z (4096 bytes) for block storage, but no volume or "
@@ -132,7 +132,7 @@ CASES: list[tuple[str, Edits, str]] = [
         ),
     ),
     (
-        "image-left-over",
+        "orphaned-image-data",
         {"data": {"id": "image-2", "service": "images", "size": 4096}},
         (
             "the ring stores volume image-2 (4096 bytes) for the image service, but no "
@@ -140,7 +140,7 @@ CASES: list[tuple[str, Edits, str]] = [
         ),
     ),
     (
-        "position-left-over",
+        "orphaned-pin",
         {"pin": {"volume_id": "V", "id": "copy-Y"}},
         "the ring retains pin copy-Y of volume V for Y, which no longer needs it",
     ),
@@ -181,7 +181,7 @@ CASES: list[tuple[str, Edits, str]] = [
         "volume data (W) is attached to server old (GONE), which was deleted",
     ),
     (
-        "attachment-of-no-server",
+        "attachment-of-unknown-server",
         {"block_attachment": {"id": "A2", "volume_id": "W", "instance_id": "NEVER"} | RESERVED}
         | {("block_volume", 1): {"status": "reserved"}},
         "volume data (W) is attached to NEVER, which is not a known server",
@@ -205,7 +205,7 @@ CASES: list[tuple[str, Edits, str]] = [
         "volume V is attached to S, but the block",
     ),
     (
-        "export-left-over",
+        "orphaned-export",
         {"export": {"id": "A9", "volume_id": "W", "node": "n1", "read_only": False, "clients": 0}},
         "the block daemon of node n1 serves volume W for attachment A9, which has ended",
     ),
@@ -213,17 +213,17 @@ CASES: list[tuple[str, Edits, str]] = [
         "interface-without-port",
         {("compute_nic", 0): {"port_id": "LOST"}, ("network_port", 0): None}
         | {("plugged", 1): {"device_id": "LOST"}, ("network_floatingip", 0): {"port_id": None}},
-        "server web (S) has an interface fa:16 at port LOST, but there is no such port",
+        "server web (S) has an interface fa:16 on port LOST, but there is no such port",
     ),
     (
-        "interface-at-free-port",
+        "interface-on-unassigned-port",
         {("network_port", 0): {"device_id": ""}},
         "the port is not assigned",
     ),
     (
-        "interface-at-port-of-another",
+        "interface-port-owner-mismatch",
         {("network_port", 0): {"device_id": "GONE"}},
-        "server web (S) has an interface at port P, but the port belongs to GONE",
+        "server web (S) has an interface on port P, but the port belongs to GONE",
     ),
     (
         "interface-addresses",
@@ -233,7 +233,7 @@ CASES: list[tuple[str, Edits, str]] = [
     (
         "interface-addresses",
         {("compute_nic", 0): {"addresses": []}},
-        ("the addresses of server web (S) at port P differ from the port's addresses"),
+        ("the addresses of server web (S) on port P differ from the port's addresses"),
     ),
     (
         "port-of-deleted-server",
@@ -241,7 +241,7 @@ CASES: list[tuple[str, Edits, str]] = [
         "port spare (FREE) belongs to server old (GONE), which was deleted",
     ),
     (
-        "port-of-no-server",
+        "port-of-unknown-server",
         {("network_port", 3): {"device_id": "NEVER", "device_owner": "compute:nova"}},
         "port spare (FREE) belongs to NEVER, which is not a known server",
     ),
@@ -273,7 +273,7 @@ CASES: list[tuple[str, Edits, str]] = [
         "port F serves as network:floatingip for FIP, which does not exist",
     ),
     (
-        "floating-address-without-port",
+        "floating-ip-without-port",
         {
             "network_floatingip": {
                 "id": "F2",
@@ -284,75 +284,75 @@ CASES: list[tuple[str, Edits, str]] = [
         "floating IP 203.0.113.8 (F2) is associated with port LOST, but there is no such port",
     ),
     (
-        "server-on-no-host",
+        "server-on-unknown-host",
         {("compute_host", 0): None, ("host", 0): None},
         "server web (S) is on host h1, but there is no such host",
     ),
     ("server-stuck", {("compute_server", 0): {"task_state": "deleting"}}, "is active and deleting"),
     (
-        "machine-missing",
+        "guest-missing",
         {("machine", 0): None, ("plugged", 0): None, ("plugged", 1): None}
         | {("compute_server", 0): {"observed_fault": "no memory"}},
         "server web (S) is active on host h1, but the host does not have its guest: no memory",
     ),
     (
-        "machine-unknown",
+        "guest-unknown",
         {"machine": {"server_id": "NEVER", "host": "h1", "power": "running"}},
         "host h1 has a guest NEVER, but there is no such server",
     ),
     (
-        "machine-elsewhere",
+        "guest-on-wrong-host",
         {"machine": {"server_id": "S", "host": "h2", "power": "running"}},
         "host h2 has a guest for server web (S), which is on h1",
     ),
     (
-        "machine-not-removed",
+        "guest-not-removed",
         {"compute_sent_state": {"host": "h1", "server_id": "GONE"}},
         "host h1 has not completed the requested removal of the guest of server old (GONE)",
     ),
     (
-        "machine-lacks-disk",
+        "guest-lacks-disk",
         {("plugged", 0): None},
         ("server web (S) has volume V as /dev/vda, but its guest on host h1 does not"),
     ),
     (
-        "machine-lacks-interface",
+        "guest-lacks-interface",
         {("plugged", 1): None},
-        ("server web (S) has an interface at port P, but its guest on host h1 does not"),
+        ("server web (S) has an interface on port P, but its guest on host h1 does not"),
     ),
     (
-        "machine-has-foreign-device",
+        "guest-has-unknown-device",
         {"plugged": {"server_id": "S", "host": "h1", "device_id": "A7"}},
         "the guest of server web (S) on host h1 has a device A7 that the server does not list",
     ),
     (
-        "server-without-room",
+        "server-without-allocation",
         {("compute_allocation", 0): None, ("compute_inventory", 0): {"used": 0}},
-        "server web (S) is on host h1, where no room is kept for it",
+        "server web (S) is on host h1, but has no resource allocation there",
     ),
     (
-        "room-of-no-server",
+        "orphaned-allocation",
         {"compute_allocation": {"consumer_id": "GONE", "provider_id": "H", "used": 1}},
         "host h1 still has an allocation for GONE, a deleted server or finished migration",
     ),
     (
-        "room-of-no-server",
+        "orphaned-allocation",
         {"compute_allocation": {"consumer_id": "MOVE", "provider_id": "H", "used": 1}}
         | {"compute_migration": {"id": "MOVE", "server_id": "S"}},
         "host h1 still has an allocation for MOVE, a deleted server or finished migration",
     ),
     (
-        "room-counted-wrongly",
+        "usage-mismatch",
         {("compute_inventory", 0): {"used": 7}},
         "h1 counts 7 VCPU as used, but",
     ),
     (
         "job-overdue",
         {"block_job": job("volume.extend", "W", deadline_us=NOW_US - HOUR_US)},
-        "volume.extend of W should have ended long ago",
+        "volume.extend of W is past its deadline",
     ),
     (
-        "job-of-nothing",
+        "orphaned-job",
         {"block_job": job("volume.extend", "LOST", lease_us=NOW_US - HOUR_US)},
         "volume.extend of LOST is still pending, but LOST does not exist",
     ),

@@ -247,7 +247,7 @@ def test_request_trace_lists_the_calls_it_waited_for(tmp_path: Path) -> None:
     assert (trace["daemon"], trace["took_us"]) == ("proxy-0", 900)
     assert trace["said"] == ["denied: no grant"]
     assert [tuple(call.values()) for call in trace["calls"]] == [
-        ("write a name", "objectd-1", 1, 50, 700),
+        ("write register", "objectd-1", 1, 50, 700),
         ("GET /v1/a", "swift", None, 60, None),
     ]
     assert find_request(tmp_path, "tx-b") is None

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cli.cloud.init_data_dir import install
-from cli.cloud.up import free_port
+from cli.cloud.ports import free_port
 from cli.demo.objects import run_guest_demo
 from core.errors import Unavailable
 from core.installation import Installation

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from apid.services.identity import is_single_node
 from cli.cloud.init_data_dir import REGION, device_paths, install, node_name, policies_for
+from cli.cloud.ports import free_port
 from cli.cloud.up import (
     check_same_devices,
     check_same_settings,
     check_unchanged,
-    free_port,
     save_address_settings,
     split_devices,
     wait_until_settled,

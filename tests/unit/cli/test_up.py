@@ -14,11 +14,10 @@ import pytest
 from click.testing import CliRunner
 
 from apid.operate import ring_change
+from cli.cloud.ports import EPHEMERAL_PORT_RANGE, free_port
 from cli.cloud.up import (
-    EPHEMERAL_PORT_RANGE,
     apply_changed_options,
     check_unchanged,
-    free_port,
     save_address_settings,
     start,
 )
@@ -104,14 +103,14 @@ def test_moved_primary_node_is_listed_at_its_new_address(tmp_path: Path) -> None
 
 KILLED = """
 import itertools, json, os, pathlib, sys
-from cli.cloud.up import Installation, change
+from cli.cloud.up import Installation, apply_changed_options
 writes = itertools.count()
 def die(event, _):
     if event == "os.rename" and next(writes) == int(sys.argv[3]):
         os._exit(9)
 sys.addaudithook(die)
-change(Installation(pathlib.Path(sys.argv[1])), json.loads(sys.argv[4]), sys.argv[2], \
-plain_links=False)
+apply_changed_options(Installation(pathlib.Path(sys.argv[1])), json.loads(sys.argv[4]), \
+sys.argv[2], plain_links=False)
 """
 
 

@@ -56,7 +56,7 @@ class Consoles:
     @contextlib.asynccontextmanager
     async def _listening(self) -> AsyncIterator[None]:
         server = ApiServer(
-            ConsoleProxy(self.site.service, self.revoked.revoked, look_s=0.01).handle
+            ConsoleProxy(self.site.service, self.revoked.revoked, poll_s=0.01).handle
         )
         self.at = f"127.0.0.1:{await server.listen('127.0.0.1', 0)}"
         async with asyncio.timeout(20):

@@ -42,7 +42,7 @@ def send_request(
         policy=Policy((), path / "policy.yaml"),
         authenticate=authenticate,
         address="http://cloud:5000",
-        dialect=ApiConventions(cross_origin=pages),
+        conventions=ApiConventions(cross_origin=pages),
     )
     headers = {b"host": b"api.test:81", b"origin": b"https://elsewhere.test"}
     if method == "OPTIONS":

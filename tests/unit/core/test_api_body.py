@@ -17,12 +17,12 @@ def test_body_nesting_depth_is_limited() -> None:
     assert decode_json(nested(DEPTH_MAX))
     assert decode_json(b'["' + b"[" * 1000 + b'"]') == ["[" * 1000]
     for raw in (nested(DEPTH_MAX + 2), nested(900), nested(100_000)):
-        with pytest.raises(ValueError, match=r"deep|no JSON"):
+        with pytest.raises(ValueError, match=r"deep|not valid JSON"):
             decode_json(raw)
 
 
 def test_invalid_json_is_rejected() -> None:
     """The inputs include lone surrogates, infinite numbers and other encodings."""
     for raw in (b"", b"NaN", b"1e999", b'"\\ud800"', b'"\xff"', b"{", b'{"a":1}x'):
-        with pytest.raises(ValueError, match="no JSON"):
+        with pytest.raises(ValueError, match="not valid JSON"):
             decode_json(raw)

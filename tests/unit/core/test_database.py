@@ -184,7 +184,7 @@ def test_full_disk_raises_full(tmp_path: Path) -> None:
 
     async def work() -> None:
         database = await with_table(tmp_path)
-        with pytest.raises(Full, match="remove something"):
+        with pytest.raises(Full, match="free some space"):
             await execute(database, "PRAGMA max_page_count = 1", "CREATE TABLE more (id TEXT)")
         with pytest.raises(sa.exc.OperationalError):
             await execute(database, "SELECT * FROM nowhere")

@@ -376,7 +376,7 @@ def test_invalid_certificate_files_are_rejected(files, tmp_path):
     broken = tmp_path / "broken"
     broken.write_text("no certificate")
     for pair in ((broken, files[1]), (files[0], tmp_path / "missing")):
-        with pytest.raises(Refused, match="are no certificate with its key"):
+        with pytest.raises(Refused, match="are not a valid certificate and matching key"):
             ServerCertificate(*pair)
 
 

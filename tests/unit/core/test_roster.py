@@ -55,7 +55,7 @@ def test_names_and_addresses_must_be_unique() -> None:
 
 def test_primary_and_unknown_nodes_cannot_be_removed() -> None:
     """Only the primary node can sign the next list."""
-    with pytest.raises(Refused, match="keeper"):
+    with pytest.raises(Refused, match="is the primary node"):
         LIST.without("n1")
     with pytest.raises(NotFound):
         LIST.without("n9")

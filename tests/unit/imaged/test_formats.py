@@ -29,8 +29,8 @@ HOSTILE = {
         made.qcow2(extension=(0x44415441, b"/etc/passwd")),
         "external data file",
     ),
-    "qcow2 of the future": ("qcow2", made.qcow2(features=1 << 40), "not known"),
-    "qcow2 of absurd size": ("qcow2", made.qcow2(virtual_size=1 << 62), "holds"),
+    "qcow2 of the future": ("qcow2", made.qcow2(features=1 << 40), "unknown features"),
+    "qcow2 of absurd size": ("qcow2", made.qcow2(virtual_size=1 << 62), "out of range"),
     "qcow 1": ("qcow2", made.qcow2(version=1), "version 1"),
     "flat VMDK": (
         "vmdk",

@@ -244,7 +244,7 @@ def test_load_balancer_alarm_reports_that_the_pool_is_missing(site: TelemetryHar
     site.evaluate_alarms()
     evaluated = site.show_alarm(alarm)
     assert evaluated["state"] == "insufficient data"
-    assert evaluated["state_reason"].endswith("no load balancers, and so no pool p")
+    assert evaluated["state_reason"].endswith("no load balancers, so pool p does not exist")
 
 
 SERVER = "compute.instance."

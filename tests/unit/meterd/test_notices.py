@@ -124,7 +124,9 @@ def test_webhook_redirects_are_not_followed(
     site.evaluate_alarms()
     site.evaluate_alarms()
     assert len(webhook.told) == 1
-    assert failures(site, alarm) == [{"action": webhook.url, "reason": "the answer is 302"}]
+    assert failures(site, alarm) == [
+        {"action": webhook.url, "reason": "the target returned HTTP 302"}
+    ]
 
 
 def test_host_name_resolving_to_a_private_address_is_blocked(

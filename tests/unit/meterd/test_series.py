@@ -396,7 +396,7 @@ def test_highly_compressed_body_causes_only_bounded_work(
     raw = bytes(cramjam.snappy.compress_raw(one * 1_100_000))
     assert len(raw) < 250_000
     reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus")
-    assert (reply.status, "it has more than" in reply.body["error"]) == (400, True)
+    assert (reply.status, "the request has more than" in reply.body["error"]) == (400, True)
 
 
 def test_series_per_request_are_limited() -> None:

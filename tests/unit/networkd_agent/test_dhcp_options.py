@@ -78,7 +78,7 @@ def test_address_of_other_ip_version_raises_other_version() -> None:
     """Tempest and IPv6 clients send these, so they are skipped instead of rejected."""
     with pytest.raises(dhcp_options.OtherVersion):
         dhcp_options.line("server-ip-address", "2015::badd", 4)
-    with pytest.raises(ValueError, match="no IPv4") as refused:
+    with pytest.raises(ValueError, match="not an IPv4 address") as refused:
         dhcp_options.line("server-ip-address", "server", 4)
     assert refused.type is ValueError
 

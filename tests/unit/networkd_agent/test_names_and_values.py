@@ -44,7 +44,7 @@ def test_colliding_numbers_are_resolved() -> None:
     """With 2,000 IDs and 32,767 numbers, several collide."""
     numbers = names.assign_numbers(str(number) for number in range(2000))
     assert len(set(numbers.values())) == 2000
-    with pytest.raises(ValueError, match="more than one host"):
+    with pytest.raises(ValueError, match="exceed the per-host limit"):
         names.assign_numbers(str(number) for number in range(20_000))
 
 

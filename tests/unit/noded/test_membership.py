@@ -396,5 +396,5 @@ def test_restored_data_directory_recovers_ring_and_members_from_devices(
     assert store.draft() == expected_draft
     assert Trust(alpha.identity).admits("beta")
     shutil.rmtree(alpha.identity)
-    with pytest.raises(Refused, match="cluster with beta: put back a later copy"):
+    with pytest.raises(Refused, match="cluster with beta: restore a newer backup"):
         device_cluster_record.adopt_newer(alpha)

@@ -25,11 +25,13 @@ def rotated(secrets: Secrets, fresh: bytes) -> Secrets:
     return old_keys | {max(old_keys) + 1: secrets[0], 0: fresh}
 
 
-def exchanged(nodes: list[Secrets], requester: int, responder: int, *, ends: bool = False) -> None:
+def exchanged(
+    nodes: list[Secrets], requester: int, responder: int, *, expiring: bool = False
+) -> None:
     """Let one node fetch another's keys. Only exchanges with the primary node happen."""
     if 0 in {requester, responder} and requester != responder:
         nodes[requester] = keyring_after_exchange(
-            nodes[requester], nodes[responder], ends=ends, is_primary=requester == 0
+            nodes[requester], nodes[responder], expiring=expiring, is_primary=requester == 0
         )
 
 
@@ -82,8 +84,8 @@ def test_only_the_primary_node_determines_token_keys() -> None:
     """Old tokens must be rejected on all nodes, and other nodes cannot add token keys."""
     primary_keys, other = {2: b"b", 3: b"c", 0: b"d"}, {1: b"a", 9: b"x", 0: b"y"}
     nodes: list[Secrets] = [primary_keys, other, other]
-    exchanged(nodes, 0, 1, ends=True)
-    exchanged(nodes, 1, 0, ends=True)
+    exchanged(nodes, 0, 1, expiring=True)
+    exchanged(nodes, 1, 0, expiring=True)
     assert nodes == [primary_keys, primary_keys, other]
 
 

@@ -229,7 +229,7 @@ def test_multivalued_keys_follow_the_set_operators(operator, values, holds):
     conditions = {operator: {"s3:RequestObjectTagKeys": ["a", "b"]}}
     parsed = policy.parse(document(statement(Condition=conditions)), "b")
     context = {"s3:requestobjecttagkeys": values}
-    allowing = parsed.allowing(NOBODY, "s3:PutObject", "b/k", context, by_role=False)
+    allowing = parsed.allowing(NOBODY, "s3:PutObject", "b/k", context, uses_account_grants=False)
     assert (allowing is not None) is holds
 
 
@@ -260,7 +260,10 @@ def test_variables_are_literal_text_before_version_2012():
 
     def opens(read, user_name, key):
         context = {"aws:username": (user_name,)} if user_name else {}
-        return read.allowing(NOBODY, "s3:GetObject", f"b/{key}", context, by_role=False) is not None
+        return (
+            read.allowing(NOBODY, "s3:GetObject", f"b/{key}", context, uses_account_grants=False)
+            is not None
+        )
 
     assert opens(parsed, "sam", "sam/x")
     assert not opens(parsed, "sam", "gus/x")

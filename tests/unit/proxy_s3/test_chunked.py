@@ -37,16 +37,18 @@ CRC32 = frozenset({"x-amz-checksum-crc32"})
 
 def signed(length=66_560) -> Decoder:
     chain = SignatureChain(KEY, STAMP, SCOPE, SEED)
-    return Decoder(chunked.SIGNED, length, chain=chain, announced=frozenset())
+    return Decoder(chunked.SIGNED, length, chain=chain, declared_trailers=frozenset())
 
 
-def with_trailer(announced=frozenset({"x-amz-checksum-crc32c"})) -> Decoder:
+def with_trailer(declared_trailers=frozenset({"x-amz-checksum-crc32c"})) -> Decoder:
     chain = SignatureChain(KEY, STAMP, SCOPE, TRAILER_SEED)
-    return Decoder(chunked.SIGNED_TRAILER, 66_560, chain=chain, announced=announced)
+    return Decoder(chunked.SIGNED_TRAILER, 66_560, chain=chain, declared_trailers=declared_trailers)
 
 
-def unsigned(length=11, announced=CRC32) -> Decoder:
-    return Decoder(chunked.UNSIGNED_TRAILER, length, chain=None, announced=announced)
+def unsigned(length=11, declared_trailers=CRC32) -> Decoder:
+    return Decoder(
+        chunked.UNSIGNED_TRAILER, length, chain=None, declared_trailers=declared_trailers
+    )
 
 
 def decode(decoder: Decoder, *bodies: bytes) -> bytes:

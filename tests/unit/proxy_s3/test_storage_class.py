@@ -251,7 +251,7 @@ def test_transition_is_throttled_before_moving_data(site, s3, bucket) -> None:
     async def take(byte_count: int) -> None:
         throttle_calls.append((byte_count, site.store.lies_in["k"]))
 
-    work = LifecycleWorker(site.env, site.store, classes=CLASSES, take=take)
+    work = LifecycleWorker(site.env, site.store, classes=CLASSES, throttle=take)
     assert site.run(work.run_pass(site.env.wall_us() + 2 * DAY_US)).moved == 1
     assert throttle_calls == [(len(LARGE), "")]
 

@@ -25,13 +25,13 @@ class FakeLink:
         self.asked_at: list[float] = []
         self.open: set[int] = set()
         self.told: list[bytes] = []
-        self.at_once = 0
+        self.immediate = 0
         self.slow_until_s: dict[int, float] = {}
 
     def call(
-        self, operation: int, device: int, head: bytes, body: Any, reply: Any, *, at_once: bool
+        self, operation: int, device: int, head: bytes, body: Any, reply: Any, *, immediate: bool
     ) -> int:
-        self.at_once += at_once
+        self.immediate += immediate
         number = len(self.asked_at)
         self.asked_at.append(self.loop.time())
         frame = Frame(number, operation, self.status, device, 0, head, b"")
@@ -186,8 +186,8 @@ def test_uncalled_replicas_can_be_notified_afterwards() -> None:
         quorum_round.begin(
             first=[0, 2],
             timeout_s=3.0,
-            at_once=True,
-            then=lambda: done.append(len(quorum_round.replies)),
+            immediate=True,
+            on_enough=lambda: done.append(len(quorum_round.replies)),
         )
         await quorum_round.end()
         assert done == [2]
@@ -196,4 +196,4 @@ def test_uncalled_replicas_can_be_notified_afterwards() -> None:
 
     links = run(work)
     assert [link.told for link in links] == [[], [b"1"], []]
-    assert [link.at_once for link in links] == [1, 0, 1]
+    assert [link.immediate for link in links] == [1, 0, 1]

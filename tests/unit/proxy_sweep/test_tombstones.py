@@ -11,8 +11,8 @@ from core.ballot import clock_of
 from core.errors import NotFound, UnknownOutcome
 from objectd import maintenance_wire, wire
 from store import envelope as envelopes
+from store.mutation_attempt import Attempt
 from store.record import ObjectName
-from store.registers import _Attempt
 from store.repair.throttle import Throttle
 from store.sweep.tombstones import MAX_BALLOT, ReclaimResult, TombstoneSweep
 from tests.support.local_cluster import LocalCluster
@@ -134,7 +134,7 @@ def test_request_outcome_is_unknown_below_the_tombstone_floor(tmp_path: Path) ->
         floor = max(
             device.stats(range_id).floor for device in devices for range_id in device.ranges()
         )
-        attempt = _Attempt(wire.WANT_META)
+        attempt = Attempt(wire.WANT_META)
         attempt.sent, attempt.request_id = True, floor
         registers = cluster.store.registers
         parent = envelopes.with_floor(envelopes.EMPTY, floor)

@@ -144,7 +144,7 @@ def test_healthcheck_fails_if_too_few_devices_are_reachable(swift, site):
     """Load balancers then send clients to other nodes until this one recovers."""
     site.is_healthy = False
     response = swift.request("GET", "/healthcheck")
-    assert (response.status, response.body) == (503, b"too few storage devices answer")
+    assert (response.status, response.body) == (503, b"too few storage devices are reachable")
     site.is_healthy = True
     assert swift.request("GET", "/healthcheck").status == 200
 

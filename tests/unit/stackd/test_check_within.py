@@ -65,7 +65,7 @@ def body(it: Any) -> dict[str, Any]:
             f"{IN_GROUP}.properties: Unknown Property fial",
         ),
         (scaling(TYPO), f"{IN_GROUP}.properties: Unknown Property valeu"),
-        (scaling({"typ": "a"}), f"{IN_GROUP}: it has no type"),
+        (scaling({"typ": "a"}), f"{IN_GROUP}: type is missing"),
         (chain([LATER, "OS::Heat::None", NO_TYPE["type"]], {}), "<nested_stack>.resources.2: The"),
         (chain([TYPO["type"]], {"valeu": 1}), f"{IN_GROUP}.properties: Unknown Property valeu"),
         (chain([NO_TYPE["type"]], LATER), f"{IN_GROUP}: The Resource Type"),

@@ -46,7 +46,7 @@ def test_existing_container_is_neither_adopted_nor_deleted(site: OrchestrationHa
     object_request(site, "/mine", "PUT", X_Container_Meta_Of="me")
     stack = site.make(template_of(box=resource(KIND, name="mine", PurgeOnDelete=True)))
     assert stack["stack_status"] == "CREATE_FAILED"
-    assert "there is a container mine already" in stack["stack_status_reason"]
+    assert "container mine already exists" in stack["stack_status_reason"]
     assert site.delete() == "DELETE_COMPLETE"
     assert object_request(site, "/mine", "HEAD")[1]["x-container-meta-of"] == "me"
     assert object_request(site, "/mine", "DELETE")[0] == 204
@@ -86,7 +86,7 @@ def test_objects_are_deleted_only_with_purge_on_delete(
     assert object_request(site, "/full/a%0Ab%20%25", "PUT")[0] == 201
     assert site.delete() == ("DELETE_COMPLETE" if purge else "DELETE_FAILED")
     if not purge:
-        assert "holds objects" in site.resources()["box"]["resource_status_reason"]
+        assert "is not empty" in site.resources()["box"]["resource_status_reason"]
         assert object_request(site, "/full/a%0Ab%20%25", "DELETE")[0] == 204
         assert site.delete() == "DELETE_COMPLETE"
     assert object_request(site, "/full")[0] == 404

@@ -60,7 +60,7 @@ def test_invalid_merge_strategies_are_rejected() -> None:
         merged("string", "merge", "a", "b", later="overwrite")
     with pytest.raises(TemplateFault, match="Invalid merge strategy"):
         merged("boolean", "merge", 1, 0)
-    with pytest.raises(TemplateFault, match="none of overwrite"):
+    with pytest.raises(TemplateFault, match="expected one of overwrite"):
         merged("string", "append", "a", "b")
 
 

@@ -208,4 +208,4 @@ def test_ambiguous_default_vpc_error_lists_the_networks(
     server = resource("AWS::EC2::Instance", ImageId=IMAGE, InstanceType="f1")
     reason = site.make(template_of(server=server))["stack_status_reason"]
     assert site.call("DELETE", f"/networks/{other}", prefix="/network/v2.0").status == 204
-    assert reason.endswith("several networks could stand for the default VPC: other, private")
+    assert reason.endswith("several networks could be the default VPC: other, private")

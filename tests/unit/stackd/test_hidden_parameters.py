@@ -256,7 +256,7 @@ def test_nested_stack_leaks_nothing_via_change_set_or_summary(
     create_admin_stack(site, resource("OS::Heat::Stack", template=inner_template))
     by_name = {"StackName": site.resources()["it"]["physical_resource_id"]}
     response = site.aws("CreateChangeSet", ChangeSetName="c", UsePreviousTemplate=True, **by_name)
-    assert "is within a stack" in response["Error"]["Message"]
+    assert "is a nested stack" in response["Error"]["Message"]
     assert site.aws("GetTemplateSummary", **by_name)["Error"]["Code"] == "AccessDenied"
     assert SECRET in str(site.aws("GetTemplateSummary", "demo:admin", **by_name))
 

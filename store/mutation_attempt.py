@@ -1,0 +1,59 @@
+"""Retry state of a register mutation, and the rules for when it retries or fails."""
+
+from __future__ import annotations
+
+from core import limits
+from core.errors import Full, Refused, Stale, Unavailable, UnknownOutcome
+from store.propose import Blocked, Fenced
+from store.register_types import Decide, NewRecord, StoredRecord
+
+ROUND_TIMEOUT_S = 3.0
+NO_MAJORITY_S = 2.5  # How long to wait for replicas to return before responding with 503.
+
+
+class Attempt:
+    """State that one mutation keeps between rounds.
+
+    `sent` means that one of its accepts has been sent. `request_id` is the ballot of its first
+    accept, or the ID shared with other callers that may attempt the same change.
+    """
+
+    __slots__ = ("request_id", "sent", "want")
+
+    def __init__(self, want: int, request_id: bytes = b"", *, sent: bool = False) -> None:
+        self.request_id = request_id
+        self.sent = sent
+        self.want = want
+
+
+def call_decide(decide: Decide, current: StoredRecord) -> tuple[NewRecord | None, Refused | None]:
+    """Return the result of `decide` and any Refused error that it raised.
+
+    The error is deferred until the record is confirmed.
+    """
+    try:
+        return decide(current), None
+    except Refused as refusal:
+        return None, refusal
+
+
+def fenced_error(result: Fenced, attempt: Attempt) -> Unavailable:
+    """Return UnknownOutcome if the fenced mutation has sent an accept, otherwise Stale."""
+    if attempt.sent:
+        return UnknownOutcome("Fenced", "the container changed while the write was in progress")
+    return Stale(result.stage)
+
+
+def raise_unless_retryable(
+    outcome: Blocked, attempt: Attempt, waited_s: float, *, lost: bool
+) -> None:
+    """Raise if a blocked mutation must not be retried."""
+    if outcome.full:
+        raise Full("InsufficientStorage", "the devices that store this name are full")
+    if attempt.sent:
+        if waited_s > limits.MUTATION_DEADLINE_S - ROUND_TIMEOUT_S:
+            raise UnknownOutcome("UnknownOutcome", "the change may or may not take effect")
+        return
+    give_up = lost or (outcome.lost and waited_s > NO_MAJORITY_S)
+    if give_up or waited_s > limits.MUTATION_DEADLINE_S:
+        raise Unavailable("NoMajority", "no majority of the index replicas is responding")
