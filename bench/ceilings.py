@@ -99,7 +99,7 @@ def noop_response_rate(seconds: float) -> float:
     """Return the 4 KiB responses per second of a no-op server over 16 connections."""
     (port,) = free_ports(1)
     server = subprocess.Popen(
-        [sys.executable, "-m", "bench.bare", str(port)], cwd=Path(__file__).parent.parent
+        [sys.executable, "-m", "bench.noop_server", str(port)], cwd=Path(__file__).parent.parent
     )
     try:
         return uvloop.run(_load_bare_server(port, seconds))

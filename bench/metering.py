@@ -29,7 +29,7 @@ from bench import compute
 from bench.figure import GET, KIB, PUT, Case
 from bench.quantile import percentiles_ms
 from bench.target import S3, Target, targets_of, temporary_cloud
-from bench.work import SmallObjectWorkload
+from bench.workloads import SmallObjectWorkload
 from cli.object_client.connection import Failed
 from computed.agent.meters import open_meters
 from computed.agent.readings import DISK_METERS, INTERFACE_METERS, MEMORY_METERS, Statistics

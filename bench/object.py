@@ -35,7 +35,7 @@ from bench.figure import (
 from bench.load import LoadStats
 from bench.quantile import percentiles_ms
 from bench.target import Target
-from bench.work import ListingWorkload, SmallObjectWorkload, StreamWorkload, Workload
+from bench.workloads import ListingWorkload, SmallObjectWorkload, StreamWorkload, Workload
 from cli.object_client.connection import Response
 
 SIZES = {"4k": 4 * KIB, "64k": 64 * KIB, "1m": MIB}

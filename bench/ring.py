@@ -62,7 +62,7 @@ def measure(part_power: int, seed: int, *, peer_python: Path | None) -> dict[str
         "devices": [_device_fields(*location) for location in _device_locations()],
         "changes": {"10 in a new node": _new_node(), "2 in each zone": _two_per_zone()},
     }
-    builders = {"ringstack": _run([sys.executable, "-m", "bench.ring_ours"], task)}
+    builders = {"ringstack": _run([sys.executable, "-m", "bench.ring_ringstack"], task)}
     if peer_python is not None:
         script = HERE / "ring_swift.py"
         builders["swift"] = _run([str(peer_python), str(script)], task)

@@ -1,7 +1,7 @@
 """Child process of `bench.ring` that builds the rings with Swift's RingBuilder.
 
 It runs under the peer's Python, so it imports nothing from Ringstack. Its input and output are the
-same as those of `bench.ring_ours`.
+same as those of `bench.ring_ringstack`.
 """
 
 from __future__ import annotations

@@ -11,8 +11,8 @@ from typing import Any
 
 from meterd.aggregates import queries
 from meterd.points import Points
-from meterd.promql import answer as promql
 from meterd.promql import presence
+from meterd.promql import results as promql
 from meterd.samples import calculation as samples
 
 Calculation = Callable[[Points, Any], Awaitable[Any]]

@@ -1,7 +1,7 @@
 """Comparison of gathered facts to find inconsistencies. Pure.
 
 The comparison runs as SQL in a temporary in-memory database and never touches the cloud's database.
-The simulator runs the same queries on its clouds (`sim.plane.judge`).
+The simulator runs the same queries on its clouds (`sim.plane.invariant_checker`).
 """
 
 from __future__ import annotations

@@ -25,10 +25,10 @@ from core.installation import Installation, host_of
 from core.real import RealEnv
 from core.sql.database import Database
 from sim.plane import rules
-from sim.plane.judge import EXISTING_IDS_QUERY, OBSERVED_TABLES
+from sim.plane.driver import DELETE_ORDER, create_initial_resources
+from sim.plane.invariant_checker import EXISTING_IDS_QUERY, OBSERVED_TABLES
 from sim.plane.ledger import Ledger
-from sim.plane.site import token_for
-from sim.plane.stage import DELETE_ORDER, create_initial_resources
+from sim.plane.sim_cloud import token_for
 from sim.plane.users import Caller, User
 
 OBSERVED_COLUMNS = {

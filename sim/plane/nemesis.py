@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable
 
 from sim.plane.faults import Faults
-from sim.plane.site import SimCloud
+from sim.plane.sim_cloud import SimCloud
 from sim.plane.world import ScheduledKill
 
 COMMITS_AHEAD = 25  # A kill happens at one of this many upcoming commits.

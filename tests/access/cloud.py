@@ -27,7 +27,7 @@ from core.auth.revocation import RevocationList
 from core.auth.token import encrypt_identity
 from core.installation import Installation
 from core.real import RealEnv
-from tests.access.things import PLACE, THINGS
+from tests.access.victim_resources import PLACE, THINGS
 from tests.support.running_cloud import RunningCloud
 
 SERVICES = (

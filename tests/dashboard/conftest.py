@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.dashboard import browser
-from tests.dashboard.visitor import Visitor
+from tests.dashboard.console_client import ConsoleClient
 from tests.support.console_harness import ConsoleHarness
 from tests.support.running_cloud import RunningCloud
 
@@ -24,9 +24,9 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 
 @pytest.fixture
-def admin(cloud: RunningCloud) -> Visitor:
+def admin(cloud: RunningCloud) -> ConsoleClient:
     """The cloud's administrator, logged in."""
-    visitor = Visitor(cloud)
+    visitor = ConsoleClient(cloud)
     assert visitor.log_in("admin", cloud.env["OS_PASSWORD"]).path == "/console/overview"
     return visitor
 

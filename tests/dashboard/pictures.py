@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.dashboard import browser
-from tests.dashboard.things import CloudResources, wait
+from tests.dashboard.cloud_resources import CloudResources, wait
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud
 

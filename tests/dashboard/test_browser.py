@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.dashboard import browser
-from tests.dashboard.things import fill
+from tests.dashboard.cloud_resources import fill
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -13,8 +13,8 @@ from dashboard.login import TOKENS
 from dashboard.pages.storage.lifecycle import describe_rule
 from dashboard.pages.storage.s3_client import element
 from dashboard.request_context import PageRequest, encode_form_name
+from tests.dashboard.console_client import LoadedPage
 from tests.dashboard.test_identity_pages import add_colleague
-from tests.dashboard.visitor import LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 VIEWS = ("versions", "access", "lifecycle", "protection", "website")

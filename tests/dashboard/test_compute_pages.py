@@ -10,7 +10,7 @@ import pytest
 
 from dashboard.pages.compute.servers import CONTROL_SEQUENCES, addresses_of, disks_of, state_of
 from dashboard.pages.network.networks import free_cidr
-from tests.dashboard.visitor import LoadedPage, Visitor
+from tests.dashboard.console_client import ConsoleClient, LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 PATIENCE_S = 120.0
@@ -27,7 +27,7 @@ def until(fetch: Callable[[], LoadedPage], words: str) -> LoadedPage:
 
 
 @pytest.mark.slow
-def test_volume_and_snapshot_lifecycle(admin: Visitor) -> None:
+def test_volume_and_snapshot_lifecycle(admin: ConsoleClient) -> None:
     """Covers create, list, restore from snapshot and delete, and the display of errors."""
     assert "No volumes" in admin.get("/console/volumes").main
     refused = admin.post("/console/volumes", name="none", size="0")

@@ -26,7 +26,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.dashboard.browser import site_of
-from tests.dashboard.things import LISTS, PASSING, CloudResources, wait
+from tests.dashboard.cloud_resources import LISTS, PASSING, CloudResources, wait
 from tests.support import preloaded, tool_install
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.support.web_server import WebServer

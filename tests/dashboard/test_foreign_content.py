@@ -19,13 +19,15 @@ from dashboard.pages.storage.buckets import breadcrumbs
 from dashboard.render import TEMPLATES
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.session import Session
-from tests.dashboard.visitor import Visitor
+from tests.dashboard.console_client import ConsoleClient
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.running_cloud import RunningCloud
 from tests.support.virtual_time import World, run
 
 
-def api_request(visitor: Visitor, method: str, path: str, body: Any = b"", **more: str) -> Any:
+def api_request(
+    visitor: ConsoleClient, method: str, path: str, body: Any = b"", **more: str
+) -> Any:
     """Send an API request with a visitor's token and return the JSON body."""
     kind = "application/octet-stream" if isinstance(body, bytes) else "application/json"
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
@@ -71,7 +73,7 @@ def test_admin_is_not_defaulted_to_other_tenants_resources(own_site: ConsoleHarn
 
 
 @pytest.mark.slow
-def test_service_rejection_breaks_no_page(admin: Visitor, cloud: RunningCloud) -> None:
+def test_service_rejection_breaks_no_page(admin: ConsoleClient, cloud: RunningCloud) -> None:
     """Glance errors are HTML unless JSON is requested. A restricted token leads to login."""
     token = admin.cookie() or ""
     user = api_request(admin, "GET", "/identity/v3/auth/tokens", **{"X-Subject-Token": token})[
@@ -88,7 +90,7 @@ def test_service_rejection_breaks_no_page(admin: Visitor, cloud: RunningCloud) -
     headers = {"Content-Type": "application/json"}
     with urlopen(Asked(f"{admin.site}/identity/v3/auth/tokens", data, headers)) as response:
         narrow = response.headers["X-Subject-Token"]
-    visitor = Visitor(cloud)
+    visitor = ConsoleClient(cloud)
     assert visitor.get("/console/servers", Cookie=f"{visitor.cookie_name}={narrow}").status == 200
     refused = visitor.get("/console/images", Cookie=f"{visitor.cookie_name}={narrow}")
     assert (refused.status, refused.path) == (200, "/console/login")

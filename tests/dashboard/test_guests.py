@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from tests.dashboard import browser
+from tests.dashboard.console_client import ConsoleClient
 from tests.dashboard.test_browser import VIEWS
 from tests.dashboard.test_compute_pages import until
-from tests.dashboard.visitor import Visitor
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -84,7 +84,9 @@ def check_layout(page: Any) -> None:
         assert [violation["id"] for violation in axe.run(page).response["violations"]] == []
 
 
-def use_serial_line(chromium: Any, cloud: RunningCloud, visitor: Visitor, server_path: str) -> None:
+def use_serial_line(
+    chromium: Any, cloud: RunningCloud, visitor: ConsoleClient, server_path: str
+) -> None:
     """Exercise the serial console, and then stop the server."""
     with chromium.new_context(permissions=["clipboard-read", "clipboard-write"]) as context:
         complaints = browser.watch(context, cloud)
@@ -111,7 +113,7 @@ def use_serial_line(chromium: Any, cloud: RunningCloud, visitor: Visitor, server
 
 def test_server_lifecycle_through_console(guests: RunningCloud, chromium: Any) -> None:
     """Covers create, floating IP, screen, serial console, volumes, power and delete."""
-    visitor = Visitor(guests)
+    visitor = ConsoleClient(guests)
     visitor.log_in("admin", guests.env["OS_PASSWORD"])
     form = visitor.get("/console/servers/new")
     fields = {

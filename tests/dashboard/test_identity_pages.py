@@ -17,7 +17,7 @@ from authd.identity import users
 from dashboard.pages.identity.project_members import grants_of, roles_of
 from dashboard.pages.identity.projects import RESOURCES, Limit, heading
 from store.record import Draft, ObjectName
-from tests.dashboard.visitor import LoadedPage
+from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 API_CALLS_MAX = 6

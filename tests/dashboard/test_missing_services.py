@@ -9,8 +9,8 @@ import pytest
 
 from dashboard.app import PAGES
 from dashboard.services import REQUIRED_SERVICES, missing_for_page
+from tests.dashboard.console_client import ConsoleClient
 from tests.dashboard.test_compute_pages import until
-from tests.dashboard.visitor import Visitor
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 MENU = "//nav[@id='places']//li/a/text()"
@@ -110,7 +110,7 @@ def test_error_page_shows_request_ids(own_site: ConsoleHarness) -> None:
 
 
 @pytest.mark.slow
-def test_error_page_links_administrators_to_traces(admin: Visitor) -> None:
+def test_error_page_links_administrators_to_traces(admin: ConsoleClient) -> None:
     for path in ("/console/server/none", "/console/bucket/none"):
         page_trace, part = admin.get(path).values("//a[contains(@href, '/request')]/@href")
         until(partial(admin.get, page_trace), f"GET {path} took")

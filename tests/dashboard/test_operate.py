@@ -12,7 +12,7 @@ from dashboard.charts import ring_chart
 from dashboard.overview import Limit, health_items, limit_warnings, summary
 from dashboard.pages.admin.common import headline
 from dashboard.pages.admin.requests import waterfall
-from tests.dashboard.visitor import Visitor
+from tests.dashboard.console_client import ConsoleClient
 from tests.support.running_cloud import RunningCloud
 
 slow = pytest.mark.slow
@@ -26,13 +26,13 @@ PLACES: dict[str, Any] = {
 
 
 @slow
-def test_overview_page_depends_on_role(admin: Visitor, cloud: RunningCloud) -> None:
+def test_overview_page_depends_on_role(admin: ConsoleClient, cloud: RunningCloud) -> None:
     """An administrator also sees the cloud's state, and other users only their project."""
     page = admin.get("/console")
     assert page.path == "/console/overview"
     assert "1 node and" in page.main
     assert page.values("//nav//a[text()='Ring']")
-    member = Visitor(cloud)
+    member = ConsoleClient(cloud)
     member.log_in("demo", Installation(cloud.data).secrets().demo_key)
     page = member.get("/console/overview")
     assert (page.status, page.values("//h1/text()")) == (200, ["No issues found in demo"])
@@ -44,7 +44,7 @@ def test_overview_page_depends_on_role(admin: Visitor, cloud: RunningCloud) -> N
 
 
 @slow
-def test_slowest_requests_link_to_traces(admin: Visitor) -> None:
+def test_slowest_requests_link_to_traces(admin: ConsoleClient) -> None:
     """A trace can also be looked up by request ID."""
     page = admin.get("/console/nodes")
     link = page.values("//a[contains(@href, '/console/request?')]/@href")[0]
@@ -62,7 +62,7 @@ def test_waterfall_bars() -> None:
 
 
 @slow
-def test_ring_change_can_be_staged_and_discarded(admin: Visitor, tmp_path: Path) -> None:
+def test_ring_change_can_be_staged_and_discarded(admin: ConsoleClient, tmp_path: Path) -> None:
     """Staging shows a plan, and errors appear next to the form."""
     assert "have their 3 replicas" in admin.get("/console/ring").main
     disk = tmp_path / "disk"
@@ -86,7 +86,7 @@ def test_ring_change_can_be_staged_and_discarded(admin: Visitor, tmp_path: Path)
 
 
 @slow
-def test_why_and_nodes(admin: Visitor) -> None:
+def test_why_and_nodes(admin: ConsoleClient) -> None:
     """The pages show an object's actual or expected placement, and the cloud's nodes."""
     admin.post("/console/buckets", name="where")
     page = admin.get("/console/why?object=where/some%20'name'")

@@ -16,8 +16,8 @@ import pytest
 from dashboard.app import csp_source
 from dashboard.login import cookie_name_for
 from tests.dashboard import browser
+from tests.dashboard.console_client import ConsoleClient
 from tests.dashboard.test_browser import create_bucket
-from tests.dashboard.visitor import Visitor
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
@@ -35,7 +35,7 @@ def log_in(page: Any, cloud: RunningCloud, site: str) -> None:
     page.wait_for_url("**/console/overview")
 
 
-def test_each_origin_has_a_separate_cookie(admin: Visitor) -> None:
+def test_each_origin_has_a_separate_cookie(admin: ConsoleClient) -> None:
     """Tunnelled clouds must not log each other out, and login must work after dropping HTTPS."""
     sites = "http://host", "https://host", "http://host:5000", "https://host:5000", "http://host:51"
     assert len({cookie_name_for(site) for site in sites}) == len(sites)
@@ -44,7 +44,9 @@ def test_each_origin_has_a_separate_cookie(admin: Visitor) -> None:
     assert admin.get("/console/keys", Cookie=both).path == "/console/keys"
 
 
-def test_referer_is_checked_when_origin_is_missing(admin: Visitor, cloud: RunningCloud) -> None:
+def test_referer_is_checked_when_origin_is_missing(
+    admin: ConsoleClient, cloud: RunningCloud
+) -> None:
     """Text browsers send no Origin, so a Referer that is a console page is accepted."""
     console_page, form = f"{admin.site}/console/buckets", urlencode({"name": "by-lynx"}).encode()
     for headers in (
@@ -63,7 +65,7 @@ def test_referer_is_checked_when_origin_is_missing(admin: Visitor, cloud: Runnin
 
 def test_login_returns_to_the_form_page(cloud: RunningCloud) -> None:
     """A page that was itself a form response is not returned to. Logout needs no login."""
-    late = Visitor(cloud)
+    late = ConsoleClient(cloud)
     for before, following in (("stacks/new", "stacks/new"), ("credentials", "overview")):
         headers = {"Origin": late.site, "Referer": f"{late.site}/console/{before}"}
         page = late.send("/console/stacks", b"name=app", headers)
@@ -71,7 +73,7 @@ def test_login_returns_to_the_form_page(cloud: RunningCloud) -> None:
     assert late.post("/console/logout").status == 200
 
 
-def test_password_forms_include_username_for_managers(admin: Visitor) -> None:
+def test_password_forms_include_username_for_managers(admin: ConsoleClient) -> None:
     admin.post("/console/people", name="managed", role="member")
     [user_path] = admin.get("/console/users").values("//a[normalize-space()='managed']/@href")
     username_xpath = (
@@ -260,7 +262,7 @@ def test_arrow_keys_do_not_switch_project_until_enter(page: Any) -> None:
 
 
 @pytest.mark.long
-def test_auto_refresh_pauses_while_form_has_input(page: Any, admin: Visitor) -> None:
+def test_auto_refresh_pauses_while_form_has_input(page: Any, admin: ConsoleClient) -> None:
     admin.post("/console/stacks", name="endless", template=ENDLESS)
     page.clock.install()
     page.goto(page.url.replace("overview", "stacks"))

@@ -13,15 +13,15 @@ import pytest
 from core.auth.s3_signature import FOR_ORIGIN
 from dashboard.pages.storage.buckets import DELETE_BATCH_SIZE, TEXT_PREVIEW_BYTES
 from dashboard.request_context import encode_form_name
-from tests.dashboard.things import fill
-from tests.dashboard.visitor import LoadedPage, Visitor
+from tests.dashboard.cloud_resources import fill
+from tests.dashboard.console_client import ConsoleClient, LoadedPage
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
 HOSTILE = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é.txt"
 
 
-def put(visitor: Visitor, bucket: str, name: str, body: bytes) -> None:
+def put(visitor: ConsoleClient, bucket: str, name: str, body: bytes) -> None:
     """Upload an object as the page's script does, regardless of bucket CORS rules."""
     [url] = json.loads(visitor.sign(bucket, {"method": "PUT", "name": name}).text)
     assert dict(parse_qsl(urlsplit(url).query))[FOR_ORIGIN] == visitor.site
@@ -29,7 +29,7 @@ def put(visitor: Visitor, bucket: str, name: str, body: bytes) -> None:
         assert response.status == 200
 
 
-def test_bucket_lifecycle(admin: Visitor) -> None:
+def test_bucket_lifecycle(admin: ConsoleClient) -> None:
     """Covers create, upload, view, download, share and delete, with a hostile name."""
     refused = admin.post("/console/buckets", name="No_Good")
     assert refused.status == 400
@@ -61,7 +61,7 @@ def test_bucket_lifecycle(admin: Visitor) -> None:
     assert admin.post(f"{bucket}/end").path == "/console/buckets"
 
 
-def test_object_preview_never_executes_content(admin: Visitor) -> None:
+def test_object_preview_never_executes_content(admin: ConsoleClient) -> None:
     admin.post("/console/buckets", name="shown")
     markup = "<script>alert('ü')</script>"
 
@@ -92,7 +92,7 @@ def test_object_preview_never_executes_content(admin: Visitor) -> None:
     )
 
 
-def test_bulk_delete_runs_in_steps_with_progress(admin: Visitor, cloud: RunningCloud) -> None:
+def test_bulk_delete_runs_in_steps_with_progress(admin: ConsoleClient, cloud: RunningCloud) -> None:
     """Each step carries the remaining work. A folder with a similar name is kept."""
     admin.post("/console/buckets", name="crowded")
     names = [f"b/{number:04}" for number in range(DELETE_BATCH_SIZE)]
@@ -108,7 +108,7 @@ def test_bulk_delete_runs_in_steps_with_progress(admin: Visitor, cloud: RunningC
     assert admin.post(delete_path, **fields).values("//tbody//a[@class='name']/text()") == ["bb/"]
 
 
-def test_objects_are_listed_in_pages_of_100(admin: Visitor) -> None:
+def test_objects_are_listed_in_pages_of_100(admin: ConsoleClient) -> None:
     admin.post("/console/buckets", name="many")
     uploads = [{"method": "PUT", "name": f"{number:03}"} for number in range(100)]
     urls = json.loads(admin.sign("many", *uploads).text)
@@ -137,7 +137,7 @@ ODD = (
 )
 
 
-def test_unusual_object_names(admin: Visitor) -> None:
+def test_unusual_object_names(admin: ConsoleClient) -> None:
     """Each has a page and is deleted individually. Deleting a folder marker keeps its contents."""
     bucket = "/console/bucket/odd-names"
     admin.post("/console/buckets", name="odd-names")
@@ -158,7 +158,7 @@ def test_unusual_object_names(admin: Visitor) -> None:
         assert admin.get(f"/console/bucket{nothing}").status == 404
 
 
-def test_key_creation_and_deletion(admin: Visitor) -> None:
+def test_key_creation_and_deletion(admin: ConsoleClient) -> None:
     """The secret is shown only once, and deletion needs confirmation."""
     created = admin.post("/console/keys")
     [shell] = created.values("//*[@role='status']//pre[@class='c1']/text()")
@@ -177,14 +177,14 @@ def test_key_creation_and_deletion(admin: Visitor) -> None:
     assert access not in admin.post("/console/keys/delete", key=[access], sure="yes").text
 
 
-def test_project_switcher_changes_scope(admin: Visitor, cloud: RunningCloud) -> None:
+def test_project_switcher_changes_scope(admin: ConsoleClient, cloud: RunningCloud) -> None:
     """The pages then show the other project, and the previous token is revoked."""
     former = admin.cookie()
     admin.post("/console/buckets", name="of-admin")
     chosen = admin.get("/console/buckets").values("//option[text()='demo']/@value")
     assert "of-admin" not in admin.post("/console/project", project=chosen[0]).main
     assert admin.post("/console/project", project="nonsense").status == 200
-    outsider = Visitor(cloud)
+    outsider = ConsoleClient(cloud)
     for token, path in ((former, "login"), (admin.cookie(), "keys")):
         page = outsider.get("/console/keys", Cookie=f"{admin.cookie_name}={token}")
         assert page.path == f"/console/{path}"
@@ -192,7 +192,7 @@ def test_project_switcher_changes_scope(admin: Visitor, cloud: RunningCloud) -> 
 
 def test_anonymous_visitor_is_redirected_to_login(cloud: RunningCloud) -> None:
     """After login the visitor returns to the requested page, if it is a console page."""
-    anonymous = Visitor(cloud)
+    anonymous = ConsoleClient(cloud)
     page = anonymous.get("/console/keys")
     assert (page.path, page.values("//input[@name='next']/@value")) == (
         "/console/login",
@@ -216,7 +216,7 @@ def test_anonymous_visitor_is_redirected_to_login(cloud: RunningCloud) -> None:
     assert anonymous.get("/console/keys").path == "/console/login"
 
 
-def test_cross_origin_requests_change_nothing(admin: Visitor, cloud: RunningCloud) -> None:
+def test_cross_origin_requests_change_nothing(admin: ConsoleClient, cloud: RunningCloud) -> None:
     """Another port on the same host is another origin, regardless of its cookies."""
     objects = cloud.env["AWS_ENDPOINT_URL"]
     for origin in (objects, "https://evil.example", "null"):
@@ -228,7 +228,7 @@ def test_cross_origin_requests_change_nothing(admin: Visitor, cloud: RunningClou
         assert response.headers["Cross-Origin-Resource-Policy"] == "same-origin"
         assert response.headers["Cross-Origin-Opener-Policy"] == "same-origin"
     token = f"{admin.cookie_name}=a; {admin.cookie_name}=b"
-    assert Visitor(cloud).get("/console/keys", Cookie=token).path == "/console/login"
+    assert ConsoleClient(cloud).get("/console/keys", Cookie=token).path == "/console/login"
     page = "/console/bucket/pictures"
     admin.plant(admin.cookie_name, "a", "/console/bucket")
     assert admin.get(page).path == "/console/login"
@@ -236,7 +236,7 @@ def test_cross_origin_requests_change_nothing(admin: Visitor, cloud: RunningClou
     assert admin.get(page).path == page
 
 
-def test_security_and_cache_headers(admin: Visitor) -> None:
+def test_security_and_cache_headers(admin: ConsoleClient) -> None:
     """Foreign scripts and framing are forbidden, and only immutable assets are cached."""
     with urlopen(f"{admin.site}/console/login", timeout=60) as response:
         policy = response.headers["Content-Security-Policy"]
@@ -261,11 +261,11 @@ def test_security_and_cache_headers(admin: Visitor) -> None:
         {"method": "DELETE", "name": "a", "query": {"partNumber": "1"}},
     ],
 )
-def test_only_uploads_are_signed(admin: Visitor, wanted: dict[str, object]) -> None:
+def test_only_uploads_are_signed(admin: ConsoleClient, wanted: dict[str, object]) -> None:
     assert admin.sign("pictures", wanted).status == 400
 
 
-def test_unknown_pages_return_404(admin: Visitor) -> None:
+def test_unknown_pages_return_404(admin: ConsoleClient) -> None:
     for path in (
         "/console/nothing",
         "/console/bucket/missing",
@@ -277,7 +277,7 @@ def test_unknown_pages_return_404(admin: Visitor) -> None:
 def test_login_link_works_once(cloud: RunningCloud) -> None:
     """The link needs confirmation, and a second use is rejected."""
     link = cloud.command("console").strip()
-    first, second = Visitor(cloud), Visitor(cloud)
+    first, second = ConsoleClient(cloud), ConsoleClient(cloud)
     confirmation = first.get(link.removeprefix(first.site))
     assert first.get("/console/keys").path == "/console/login"
     [ticket] = confirmation.values("//input[@name='ticket']/@value")
@@ -286,7 +286,7 @@ def test_login_link_works_once(cloud: RunningCloud) -> None:
     assert second.post("/console/ticket").path == "/console/ticket"
 
 
-def test_displayed_bucket_commands_work(admin: Visitor, cloud: RunningCloud) -> None:
+def test_displayed_bucket_commands_work(admin: ConsoleClient, cloud: RunningCloud) -> None:
     """Each command runs unmodified in a shell, and its page then shows the effect."""
     name, bucket_path = "by-command", "/console/bucket/by-command"
     admin.post("/console/buckets", name=name)
@@ -322,7 +322,7 @@ def test_displayed_bucket_commands_work(admin: Visitor, cloud: RunningCloud) -> 
 
 @pytest.mark.parametrize("name", ["file://secret", "-a?versionId=null"])
 def test_commands_treat_object_names_literally(
-    admin: Visitor, cloud: RunningCloud, tmp_path: Path, name: str
+    admin: ConsoleClient, cloud: RunningCloud, tmp_path: Path, name: str
 ) -> None:
     """`aws` reads `--key file://…` from local disk, and would leak it into the listing."""
     bucket = f"literal-{len(name)}"
@@ -352,7 +352,7 @@ def test_commands_treat_object_names_literally(
     assert admin.get(f"{bucket_path}/website").values("//input[@name='error']/@value") == [name]
 
 
-def test_commands_use_the_domain_of_their_page(admin: Visitor, cloud: RunningCloud) -> None:
+def test_commands_use_the_domain_of_their_page(admin: ConsoleClient, cloud: RunningCloud) -> None:
     """As with the form, because another domain's manager can create the same names."""
     cloud.run("openstack", "domain", "create", "abroad")
     for domain in ("abroad", "default"):
@@ -366,7 +366,7 @@ def test_commands_use_the_domain_of_their_page(admin: Visitor, cloud: RunningClo
     assert "staff member" in admin.get("/console/people").main
 
 
-def test_displayed_set_mapping_command_works(admin: Visitor, cloud: RunningCloud) -> None:
+def test_displayed_set_mapping_command_works(admin: ConsoleClient, cloud: RunningCloud) -> None:
     """The displayed command must succeed, unlike the client's equivalent command."""
     admin.post("/console/providers", name="firm", issuer="https://firm.test", claim="email")
     admin.post("/console/mappings", name="later")

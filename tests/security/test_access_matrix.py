@@ -25,7 +25,7 @@ from core.api.action import Actions
 from core.api.route import Route, RouteTable
 from proxy.swift import app as swift_app
 from tests.access.cloud import SERVICES, Cloud, Reply
-from tests.access.things import PLACE
+from tests.access.victim_resources import PLACE
 from tests.api.test_tempest_compute import memory_hosts
 from tests.support.block_harness import BlockStorageHarness
 from tests.support.compute_harness import ComputeHarness

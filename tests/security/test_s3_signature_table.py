@@ -13,8 +13,8 @@ import pytest
 
 from proxy.s3.route import BUCKET, OBJECT, OPERATIONS
 from tests.model.memory_store import MemoryStore
+from tests.unit.proxy_s3.s3_harness import POLICIES, Site
 from tests.unit.proxy_s3.signer import HEADER, MODES, NONE, QUERY, Signer
-from tests.unit.proxy_s3.site import POLICIES, Site
 
 QUERIES = {
     "UploadPart": [("partNumber", "1"), ("uploadId", "0" * 32)],

@@ -16,7 +16,7 @@ import pytest
 
 from sim.plane.mutants import MUTANTS
 from sim.plane.run import Outcome, Scenario
-from sim.plane.stories import STORIES
+from sim.plane.scenarios import STORIES
 
 ROOT = Path(__file__).parents[2]
 SEEDS_EACH_TIME = 4

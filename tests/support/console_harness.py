@@ -37,8 +37,8 @@ from dashboard.request_context import Reply as ApiReply
 from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
 from sim.plane.remote import FakeAgents, FakeChunks, FakeExports, FakeNodes
-from sim.plane.site import SilentLog
-from tests.dashboard.visitor import LoadedPage
+from sim.plane.sim_cloud import SilentLog
+from tests.dashboard.console_client import LoadedPage
 from tests.support.console_objects import ConsoleObjectStore
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv

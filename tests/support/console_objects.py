@@ -28,7 +28,7 @@ from proxy.router import Router
 from proxy.s3.app import S3Api
 from proxy.swift.app import SwiftApi
 from ring.policy import Policy
-from sim.plane.site import SilentLog
+from sim.plane.sim_cloud import SilentLog
 from tests.model.memory_store import MemoryStore
 
 POLICIES = (Policy(0, "gold", "replicated", replicas=3, is_default=True),)

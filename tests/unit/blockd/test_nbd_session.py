@@ -17,8 +17,8 @@ from blockd.nbd.export import Export
 from blockd.nbd.negotiation import ALLOCATION, CHANGED_SINCE
 from blockd.nbd.server import NbdServer
 from blockd.nbd.wire import Chunk, Command, Error, Flag, Option, Reply
-from tests.unit.blockd.alone_disk import AloneDisk
 from tests.unit.blockd.nbd_client import NbdClient, queries, text
+from tests.unit.blockd.write_through_disk import WriteThroughDisk
 from volume.contract import Disk
 from volume.memory import MemoryVolumes
 
@@ -299,17 +299,17 @@ def test_write_is_acknowledged_when_the_disk_signals(tmp_path: Path) -> None:
 
     async def work(site: Site) -> None:
         disk: Any = site.disk
-        disk.__class__ = AloneDisk
+        disk.__class__ = WriteThroughDisk
         client = await site.client()
         first = client.send(Command.WRITE, 0, 4096, b"a" * 4096)
         assert (await client.request(Command.FLUSH)).error == 0
-        disk.told(True)
+        disk.acknowledge(True)
         assert (await client.receive())[0] == first
         client.send(Command.WRITE, 4096, 4096, b"b" * 4096)
         while await disk.read(4096, 1) != b"b":
             await asyncio.sleep(0)
         client.close()
-        disk.told(False)
+        disk.acknowledge(False)
         await site.server.remove("v")
 
     on_site(tmp_path, work)

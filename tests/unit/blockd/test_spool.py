@@ -17,7 +17,7 @@ from blockd.agent import spool as spools
 from blockd.agent.spool import Record, Spool, decode_records, encode_record, resume, spool_root
 from core.errors import Unavailable
 from core.real import boot_id
-from tests.unit.blockd.alone_disk import AloneDisk
+from tests.unit.blockd.write_through_disk import WriteThroughDisk
 from tests.unit.volume.test_store_failures import Moody, on_moody
 from volume.contract import BLOCK_BYTES, WriteAcceptance, WriteCallback
 from volume.manager import StoreVolumes
@@ -181,7 +181,7 @@ def test_only_writes_acknowledged_before_durable_are_spooled(tmp_path: Path) -> 
         volumes = MemoryVolumes(lambda: 0)
         await volumes.create("v", SIZE)
         attached: Any = await volumes.attach("v", "me")
-        attached.__class__ = AloneDisk
+        attached.__class__ = WriteThroughDisk
         disk = await resume(attached, Spool(tmp_path))
         answers: list[tuple[str, bool]] = []
 
@@ -231,7 +231,7 @@ def test_full_spool_delays_acknowledgement_until_durable(tmp_path: Path) -> None
         attached: Any = await volumes.attach("v", "me")
         spool = SmallSpool(tmp_path)
         disk = await resume(attached, spool)
-        attached.__class__ = AloneDisk
+        attached.__class__ = WriteThroughDisk
         answers: list[bool] = []
         disk.try_write(0, b"old", answers.append)
         disk.try_write(0, b"new", answers.append)

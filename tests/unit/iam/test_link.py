@@ -11,7 +11,7 @@ import pytest
 
 from core.errors import Unavailable
 from tests.support.iam_harness import IamHarness, Key
-from tests.unit.authd.test_followers import WITHIN_S, Line, following
+from tests.unit.authd.test_identity_link import WITHIN_S, Line, following
 from tests.unit.iam.test_sessions import key_of, role
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from meterd.points import MemoryPoints, Series
 from meterd.promql import range_functions
-from meterd.promql.answer import evaluate
 from meterd.promql.errors import QueryError
+from meterd.promql.results import evaluate
 
 SAMPLES = 5000
 ONE = ("a0000000-0000-4000-8000-000000000000", {"__name__": "x"})

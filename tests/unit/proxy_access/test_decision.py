@@ -9,7 +9,7 @@ import pytest
 from proxy.access import acl
 from proxy.access.decision import decide, needs_object
 from proxy.access.principal import canonical_id
-from tests.unit.proxy_access.people import (
+from tests.unit.proxy_access.principals import (
     ADMINISTRATOR,
     GUEST,
     NOBODY,

@@ -14,7 +14,7 @@ from proxy.access.decision import decide, needs_object
 from proxy.access.identity_policy import may_assume
 from proxy.access.policy import parse_identity, parse_trust
 from proxy.access.principal import Principal
-from tests.unit.proxy_access.people import (
+from tests.unit.proxy_access.principals import (
     OWNER,
     READER,
     access_request,

@@ -10,7 +10,7 @@ from core.errors import Refused
 from proxy.access import policy
 from proxy.access.pattern import can_extend_to_match, matches, wildcards
 from proxy.access.principal import Principal, canonical_id
-from tests.unit.proxy_access.people import (
+from tests.unit.proxy_access.principals import (
     GUEST,
     NOBODY,
     OWNER,
@@ -19,7 +19,7 @@ from tests.unit.proxy_access.people import (
     may,
     statement,
 )
-from tests.unit.proxy_access.people import policy as with_policy
+from tests.unit.proxy_access.principals import policy as with_policy
 
 ID = "0123456789abcdef0123456789abcdef"
 

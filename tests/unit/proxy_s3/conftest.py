@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from tests.unit.proxy_s3.site import Site
+from tests.unit.proxy_s3.s3_harness import Site
 
 _COUNT = itertools.count(1)
 

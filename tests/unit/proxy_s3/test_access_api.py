@@ -17,8 +17,8 @@ from proxy.s3.errors import S3Error
 from proxy.s3.route import Target
 from proxy.s3.sigv4 import unsigned
 from tests.support.static_authenticator import StaticAuthenticator
+from tests.unit.proxy_s3.s3_harness import CREDENTIALS
 from tests.unit.proxy_s3.signer import Wire
-from tests.unit.proxy_s3.site import CREDENTIALS
 from tests.unit.proxy_s3.test_object_api import refusal
 
 EVERYBODY = "http://acs.amazonaws.com/groups/global/AllUsers"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.unit.proxy_s3.s3_harness import Site
 from tests.unit.proxy_s3.signer import Wire
-from tests.unit.proxy_s3.site import Site
 from tests.unit.proxy_s3.test_object_api import refusal
 
 

@@ -9,7 +9,7 @@ import pytest
 from core.errors import PreconditionFailed
 from proxy.s3.copy import parse_copy_source
 from proxy.s3.errors import S3Error
-from tests.unit.proxy_s3.site import Site
+from tests.unit.proxy_s3.s3_harness import Site
 from tests.unit.proxy_s3.test_object_api import refusal
 
 

@@ -10,8 +10,8 @@ from proxy.s3 import cors
 from proxy.s3.cors import CorsRequest, Rule
 from proxy.s3.errors import S3Error
 from proxy.s3.xml import parse
+from tests.unit.proxy_s3.s3_harness import Site
 from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, Wire
-from tests.unit.proxy_s3.site import Site
 
 PAGE = "https://page.example.org"
 VARY = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method"

@@ -14,7 +14,7 @@ from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
-from tests.unit.proxy_s3.site import CREDENTIALS, POLICIES, Site
+from tests.unit.proxy_s3.s3_harness import CREDENTIALS, POLICIES, Site
 from tests.unit.proxy_s3.test_conditional_denials import rule as put_policy
 from tests.unit.proxy_s3.test_conditional_denials import statement
 from tests.unit.proxy_s3.test_multipart_api import BIG

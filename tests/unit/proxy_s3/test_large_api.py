@@ -9,7 +9,7 @@ import pytest
 from proxy import large_objects
 from proxy.large_objects import Segment, encode_manifest, etag_of
 from store.record import BodyDigest, Draft, ObjectName
-from tests.unit.proxy_s3.site import Site
+from tests.unit.proxy_s3.s3_harness import Site
 from tests.unit.proxy_s3.test_object_api import refusal
 
 PARTS = [b"0123456789", b"abcdefghij" * 10, b"tail"]

@@ -325,7 +325,7 @@ class Failing:
 
 @pytest.fixture
 def fragile(site):
-    from tests.unit.proxy_s3.site import Site
+    from tests.unit.proxy_s3.s3_harness import Site
 
     running = Site(Failing(site.store))
     yield running

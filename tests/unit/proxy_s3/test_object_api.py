@@ -10,7 +10,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from store.record import ObjectName
-from tests.unit.proxy_s3.site import CREDENTIALS
+from tests.unit.proxy_s3.s3_harness import CREDENTIALS
 
 
 def refusal(call, **options) -> tuple[str, int]:

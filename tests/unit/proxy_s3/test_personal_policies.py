@@ -10,7 +10,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from proxy.caller import AccessKey, IamAttributes, Identity
-from tests.unit.proxy_s3.site import Site
+from tests.unit.proxy_s3.s3_harness import Site
 
 ACCESS, SECRET = "AKIAEXAMPLE0000BOB00", "secret"
 OPEN = ["arn:aws:s3:::box/open/*", "arn:aws:s3:::new"]

@@ -21,7 +21,7 @@ from proxy.s3.errors import MESSAGES
 from proxy.s3.route import OPERATIONS
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
-from tests.unit.proxy_s3.site import POLICIES, Site
+from tests.unit.proxy_s3.s3_harness import POLICIES, Site
 
 MODEL = botocore.session.get_session().get_service_model("s3")
 ROUNDS = 8

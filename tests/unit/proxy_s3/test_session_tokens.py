@@ -11,7 +11,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from proxy.caller import AccessKey
-from tests.unit.proxy_s3.site import Site
+from tests.unit.proxy_s3.s3_harness import Site
 
 ACCESS, SECRET, TOKEN = "ASIAEXAMPLE00000000A", "temporary/secret+", "sealed+/="
 

@@ -12,7 +12,7 @@ from lxml import etree
 from core.real import RealEnv
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted as encrypting
-from tests.unit.proxy_s3.site import POLICIES, Site
+from tests.unit.proxy_s3.s3_harness import POLICIES, Site
 
 ARN = "arn:aws:kms:us-east-1:123456789012:alias/default"
 

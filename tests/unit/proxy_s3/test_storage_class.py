@@ -15,7 +15,7 @@ from proxy.s3.lifecycle import DAY_US
 from proxy.s3.storage_class import transition_target, validate_mapping
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
-from tests.unit.proxy_s3.site import Site
+from tests.unit.proxy_s3.s3_harness import Site
 
 CLASSES = {"STANDARD_IA": "erasure-2-1", "GLACIER_IR": "zfec-2-1"}
 LARGE = b"x" * 128 * 1024

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.unit.proxy_s3.site import CREDENTIALS
+from tests.unit.proxy_s3.s3_harness import CREDENTIALS
 from tests.unit.proxy_s3.test_object_api import refusal
 
 

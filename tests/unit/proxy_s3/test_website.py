@@ -12,8 +12,8 @@ from proxy.s3 import website
 from proxy.s3.errors import S3Error
 from proxy.s3.website import Redirect, Rule, Website, redirect_url
 from proxy.s3.xml import parse
+from tests.unit.proxy_s3.s3_harness import CREDENTIALS, Answer, Site
 from tests.unit.proxy_s3.signer import Wire
-from tests.unit.proxy_s3.site import CREDENTIALS, Answer, Site
 
 INDEX = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>"
 COUNT = itertools.count(1)

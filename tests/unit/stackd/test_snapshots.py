@@ -15,7 +15,7 @@ from tests.support.orchestration_harness import (
     slow_resource,
     template_of,
 )
-from tests.unit.stackd.test_neighbours import Away
+from tests.unit.stackd.test_unavailable_services import Away
 
 
 def test_restore_returns_the_stack_to_its_snapshot(site: OrchestrationHarness) -> None:

@@ -38,7 +38,7 @@ class LoadedPage(NamedTuple):
         return [str(match) for match in html.fromstring(self.text).xpath(path)]
 
 
-class Visitor:
+class ConsoleClient:
     """A console session with its own cookie jar. `site` is the console's origin."""
 
     def __init__(self, cloud: RunningCloud) -> None:

@@ -6,7 +6,7 @@ from volume.contract import WriteAcceptance, WriteCallback
 from volume.memory import MemoryDisk
 
 
-class AloneDisk(MemoryDisk):
+class WriteThroughDisk(MemoryDisk):
     """Disk that accepts writes and lets the test trigger their acknowledgement."""
 
     told: WriteCallback
@@ -15,5 +15,5 @@ class AloneDisk(MemoryDisk):
         self, offset: int, data: bytes | memoryview, acknowledge: WriteCallback
     ) -> WriteAcceptance:
         super().try_write(offset, data, acknowledge)
-        self.told = acknowledge
+        self.acknowledge = acknowledge
         return WriteAcceptance.DEFERRED

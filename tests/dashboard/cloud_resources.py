@@ -11,8 +11,8 @@ from typing import Any
 
 import boto3
 
+from tests.dashboard.console_client import ConsoleClient
 from tests.dashboard.test_foreign_content import api_request
-from tests.dashboard.visitor import Visitor
 from tests.support.running_cloud import RunningCloud
 
 WAIT_S = 120
@@ -58,7 +58,7 @@ class CloudResources:
     """API client for the admin's resources. Each `kind` is a key of `LISTS`."""
 
     def __init__(self, cloud: RunningCloud) -> None:
-        self.visitor, env = Visitor(cloud), cloud.env
+        self.visitor, env = ConsoleClient(cloud), cloud.env
         self.visitor.log_in("admin", env["OS_PASSWORD"])
         subject = {"X-Subject-Token": self.visitor.cookie() or ""}
         token = api_request(self.visitor, "GET", "/identity/v3/auth/tokens", **subject)["token"]

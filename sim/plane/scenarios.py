@@ -10,8 +10,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+from sim.plane.driver import Simulation
 from sim.plane.faults import Faults
-from sim.plane.stage import Simulation
 from sim.plane.users import User
 from sim.plane.world import ScheduledKill
 

@@ -14,7 +14,7 @@ import pytest
 
 from dashboard.app import PAGES, find_route
 from tests.dashboard.browser import site_of
-from tests.dashboard.things import CloudResources, wait
+from tests.dashboard.cloud_resources import CloudResources, wait
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

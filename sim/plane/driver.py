@@ -7,10 +7,10 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 
 from sim.plane import rules
-from sim.plane.judge import InvariantChecker
+from sim.plane.invariant_checker import InvariantChecker
 from sim.plane.ledger import Ledger
 from sim.plane.nemesis import Nemesis
-from sim.plane.site import SimCloud
+from sim.plane.sim_cloud import SimCloud
 from sim.plane.users import OCTETS, Caller, InitialState, User
 
 POLL_INTERVAL_S = 3.0

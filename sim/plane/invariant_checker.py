@@ -15,7 +15,7 @@ from apid.check import compare, facts
 from apid.check.rules import RULES
 from sim.plane import rules
 from sim.plane.ledger import MARK_BLOCK, Ledger
-from sim.plane.site import SimCloud
+from sim.plane.sim_cloud import SimCloud
 from volume.contract import Fenced
 
 OBSERVED_TABLES = {

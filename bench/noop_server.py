@@ -1,6 +1,6 @@
 """A minimal HTTP server for measuring client, kernel and loopback overhead.
 
-`python -m bench.bare PORT` responds to every bodiless request with the same 4 KiB.
+`python -m bench.noop_server PORT` responds to every bodiless request with the same 4 KiB.
 """
 
 from __future__ import annotations
