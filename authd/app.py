@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from authd import settings
+from authd import revocations, settings
 from authd.api.discovery import Discovery
 from authd.authentication import authenticator
-from authd.credential.vault import DIRECTORY, Vault
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
 from authd.login.known_addresses import KnownAddresses
@@ -15,7 +14,7 @@ from authd.migrations import SCHEMA
 from authd.resources import RESOURCES
 from authd.rules import RULES
 from authd.service import Service
-from authd.token import revocations
+from authd.vault import DIRECTORY, Vault
 from core.api.app import App
 from core.api.route import Route, RouteTable
 from core.auth.keyring import Keyring

@@ -7,8 +7,8 @@ import logging
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.service import Service
-from authd.token import revocations
 from core.auth.identity_wire import REVOCATION_RETENTION_US
 from core.errors import Unavailable
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from authd.credential.vault import Vault
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
 from authd.login.known_addresses import KnownAddresses
 from authd.settings import Settings
+from authd.vault import Vault
 from core.auth.keyring import Keyring
 from core.auth.policy import Policy
 from core.auth.revocation import RevocationList

@@ -11,12 +11,12 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 from urllib.parse import quote
 
-from core.api.client import Client, Reply
 from core.auth.identity import Identity
 from core.auth.identity_address import locate_identity_service
 from core.auth.keyring import Keyring
 from core.auth.service_token import MACHINE_ID, ServiceIdentity, on_behalf
 from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.http.client import Client, Reply
 from core.installation import Installation, local_url
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink

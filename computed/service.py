@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 
-from authd.credential.vault import Vault
+from authd.vault import Vault
 from blockd.volume_api import VolumeAPI
 from computed.remote import HostAgents
 from core.api.app import uuid_text

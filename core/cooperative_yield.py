@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import TypeVar
 from weakref import WeakKeyDictionary
 
-from core.sql.fair_lock import FairLock
+from core.fair_lock import FairLock
 
 T = TypeVar("T")
 

@@ -33,10 +33,10 @@ from core.disk_writer import (
 )
 from core.env import Buffer
 from core.errors import Refused
+from core.fair_lock import FairLock
 from core.fault_injection import FAULTS
 from core.reserved_space import NO_ROOM, Ballast
 from core.shared_memory import RealSharedMemory, open_memory
-from core.sql.fair_lock import FairLock
 
 T = TypeVar("T")
 # Appends up to this size are small, and zeros are written ahead of them.

@@ -12,9 +12,9 @@ from urllib.parse import parse_qs, quote, unquote, urlencode
 
 import msgspec
 
-from core.api.client import Client
 from core.env import Env
 from core.errors import NotFound, Refused, RingstackError, Unavailable
+from core.http.client import Client
 from core.http.message import Body, Request, Response
 from core.rpc.service_server import read_response_body
 from dashboard.login_links import LoginLinks

@@ -15,9 +15,9 @@ import msgspec
 
 from core.env import Env
 from core.errors import Refused, Unavailable
+from core.fair_lock import REQUESTER
 from core.rpc.link import Link
 from core.rpc.wire_error import Failure, error_of
-from core.sql.fair_lock import REQUESTER
 from meterd import wire
 from meterd.contract import CONCURRENT_CALCULATIONS, Batch, SignedBatch
 

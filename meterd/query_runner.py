@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 from weakref import WeakValueDictionary
 
 from core.errors import Unavailable
+from core.fair_lock import REQUESTER
 from core.sql.database import Connection, Database
-from core.sql.fair_lock import REQUESTER
 
 SEARCH_TIMEOUT_S = 5.0  # Includes the time spent waiting.
 

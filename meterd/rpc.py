@@ -12,11 +12,11 @@ import msgspec
 
 from core.env import Env
 from core.errors import RingstackError, Unavailable
+from core.fair_lock import REQUESTER, FairLock
 from core.limits import FRAME_BYTES_MAX
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, ServerConnection
 from core.rpc.wire_error import failure_of
-from core.sql.fair_lock import REQUESTER, FairLock
 from meterd import wire
 from meterd.contract import CONCURRENT_CALCULATIONS, Incoming, Measures, SignedBatch
 

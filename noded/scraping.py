@@ -13,9 +13,9 @@ from urllib.parse import quote
 
 import msgspec
 
-from core.api.client import Client
 from core.env import Env
 from core.errors import RingstackError, Unavailable
+from core.http.client import Client
 from core.installation import Installation
 from core.rpc.service_client import ServiceLink
 from core.runtime.daemon_state import DaemonState

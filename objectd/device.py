@@ -29,6 +29,7 @@ from objectd.acceptor import Acceptor
 from objectd.damage import DamageTracker
 from objectd.generation import Generation
 from objectd.identity import DeviceIdentity
+from objectd.in_flight import track_in_flight
 from objectd.index import rows
 from objectd.index.blob_row import apply_blob, apply_drop
 from objectd.index.interface import BAD_ROW, LOST_LOG, REBUILD_CODES, Index
@@ -40,7 +41,6 @@ from objectd.log.record import BlobHead, LogPosition, RegisterHead
 from objectd.log.segment_list import missing_regions
 from objectd.log.segment_scanner import ScannedRecord, read_sidecar
 from objectd.reclaim import Reclaim
-from objectd.rpc.in_flight import track_in_flight
 from objectd.state import load_state, read_state, save_ring, save_state
 from ring.epoch import Epoch
 

@@ -17,13 +17,13 @@ from core.ballot import ZERO, stage_of
 from objectd import maintenance_wire, wire
 from objectd.damage import DamageTracker
 from objectd.generation import Generation
+from objectd.in_flight import track_in_flight
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.record import LogPosition
 from objectd.log.segment_scanner import ScannedRecord
-from objectd.rpc.in_flight import track_in_flight
 
 Done = Callable[[OSError | None], None]
 Name = tuple[bytes, bytes]  # A name and its ballot.

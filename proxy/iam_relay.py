@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import NamedTuple, Protocol
 from xml.sax.saxutils import escape
 
-from core.api.client import Reply
 from core.errors import Refused, Unavailable
+from core.http.client import Reply
 from core.http.server import Request, Response
 
 SERVICES = {b"/iam/aws4_request": "iam", b"/sts/aws4_request": "sts"}

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 from urllib.parse import quote, unquote, urlsplit
 
-from core.api.client import Reply
 from core.errors import Refused, Unavailable
+from core.http.client import Reply
 from core.sql.rows import Row
 
 TEMPLATE_BYTES_MAX = 1 << 20
@@ -21,7 +21,7 @@ TokenOf = Callable[[str, str], Awaitable[str]]
 
 
 class HttpClient(Protocol):
-    """HTTP client interface, as implemented by `core.api.client.Client`."""
+    """HTTP client interface, as implemented by `core.http.client.Client`."""
 
     async def call(
         self, method: str, path: str, body: Any = None, *, headers: dict[str, str] | None = None

@@ -18,9 +18,9 @@ from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
 from core.env import Env
+from core.fair_lock import REQUESTER
 from core.http.ssrf import Network
 from core.sql.database import Connection, Database
-from core.sql.fair_lock import REQUESTER
 from stackd.containers import Containers
 
 T = TypeVar("T")

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from core.api.client import Client
 from core.env import Env
+from core.http.client import Client
 from core.installation import Config, local_url
 from dashboard.app import Console
 from dashboard.login_links import LoginLinks

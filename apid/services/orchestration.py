@@ -19,10 +19,10 @@ from authd.login.scope import EntityRef
 from authd.resource import domains, projects
 from authd.service import Service as Authority
 from core.api.app import App
-from core.api.client import Client
 from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import ServiceIdentity, on_behalf
+from core.http.client import Client
 from core.installation import Config, Installation, api_url, local_url, object_url
 from core.jobs.worker import Worker
 from core.sql import rows

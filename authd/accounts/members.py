@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.identity import users
 from authd.service import Service
 from authd.tables.account import attachment, inline_policy, member, membership
 from authd.tables.credential import credential
 from authd.tables.project import project
 from authd.tables.revocation import revocation
-from authd.token import revocations
 from core.auth.revocation import ACCOUNT
 from core.errors import Refused
 from core.sql import rows

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from authd.credential.vault import Vault
 from authd.service import Service
+from authd.vault import Vault
 from core.errors import Corrupt
 
 TOKEN_CHARS_MAX = 8192

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from authd import revocations
 from authd.api import domains as domains_api
 from authd.api import projects as projects_api
 from authd.assignment import grants
@@ -19,7 +20,7 @@ from authd.login.methods import METHODS, LoginAttempt, result_for_identity
 from authd.login.scope import Scope, parse_scope
 from authd.service import Service
 from authd.times import format_time
-from authd.token import revocations, tokens
+from authd.token import tokens
 from authd.views import TokenBodyCache
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, not_found, unauthorized

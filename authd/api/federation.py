@@ -9,6 +9,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.api.auth import federated_group_ids, issue_token_response
 from authd.api.domains import render as render_domain
 from authd.api.projects import render as render_project
@@ -17,7 +18,6 @@ from authd.federation import mapping, users
 from authd.login.scope import Scope
 from authd.resource import domains
 from authd.service import Service
-from authd.token import revocations
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, conflict, not_found, unauthorized
 from core.api.listing import collection

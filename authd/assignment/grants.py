@@ -11,9 +11,9 @@ from collections.abc import Collection
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.resource import projects
 from authd.tables import assignment, group, project, role
-from authd.token import revocations
 from core.api.fault import not_found
 from core.auth.revocation import GRANT, USER
 from core.sql import rows

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.credential import trusts
 from authd.tables import role
-from authd.token import revocations
 from core.api.fault import conflict, forbidden, not_found
 from core.auth.revocation import ROLE
 from core.sql import rows

@@ -8,10 +8,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.assignment import grants
 from authd.tables import application_credential as tables
 from authd.tables import role
-from authd.token import revocations
 from core.api.fault import conflict, forbidden, not_found
 from core.auth.access_rules import type_of
 from core.auth.revocation import APPLICATION_CREDENTIAL, USER

@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import sqlalchemy as sa
 
-from authd.credential.vault import Vault
+from authd import revocations
 from authd.tables import credential
-from authd.token import revocations
+from authd.vault import Vault
 from core.api.fault import bad_request, conflict, forbidden, not_found
 from core.auth.revocation import CREDENTIAL, USER
 from core.sql import rows

@@ -6,8 +6,8 @@ from collections.abc import Collection
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.tables import role, trust, user
-from authd.token import revocations
 from core.api.fault import forbidden, not_found
 from core.auth.revocation import TRUST, USER
 from core.sql import rows

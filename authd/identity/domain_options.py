@@ -12,8 +12,8 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from authd.credential.vault import Vault
 from authd.tables.domain_option import domain_option
+from authd.vault import Vault
 from core.api.fault import forbidden, not_found
 from core.sql import rows
 from core.sql.database import Connection

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.tables import assignment, group, user
-from authd.token import revocations
 from core.api.fault import conflict, not_found
 from core.auth.revocation import USER
 from core.sql import rows

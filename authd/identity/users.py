@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.credential import trusts
 from authd.login import passcodes
 from authd.tables import assignment, user
-from authd.token import revocations
 from core.api.fault import conflict, not_found
 from core.auth.revocation import USER
 from core.sql import rows

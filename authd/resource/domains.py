@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.credential import trusts as trust_store
 from authd.tables import assignment, credential, group, limit, project, role, trust, user
-from authd.token import revocations
 from core.api.fault import conflict, forbidden, not_found
 from core.auth.revocation import DOMAIN
 from core.sql import rows

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.accounts import members
 from authd.credential import credentials, trusts
 from authd.resource import domains, limits
 from authd.service import TREE_DEPTH_MAX
 from authd.tables import assignment, project, user
-from authd.token import revocations
 from core.api.fault import bad_request, conflict, forbidden, not_found
 from core.auth.revocation import PROJECT
 from core.sql import rows

@@ -14,6 +14,6 @@ revocation = sa.Table(
     text_column("kind", 32),
     text_column("key", 255),
     time_column("until_us"),
-    text_column("parent", 128, index=True),  # Usually empty; see authd/token/revocations.py.
+    text_column("parent", 128, index=True),  # Usually empty; see authd/revocations.py.
     sqlite_autoincrement=True,
 )

@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
+from authd import revocations
 from authd.service import Service
-from authd.token import revocations
 from core.auth import identity_wire as wire
 from core.errors import Refused, Unavailable
 from core.rpc.frame import Frame

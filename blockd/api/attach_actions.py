@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import get_authorized_row
-from blockd.api.schemas import CONNECTOR, ignored_body
 from blockd.db import attachments, job_queue, volumes
 from blockd.operations import export_placement
+from blockd.schemas import CONNECTOR, ignored_body
 from blockd.service import Service
 from blockd.states import VolumeEvent
 from core.api.action import Action

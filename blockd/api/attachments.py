@@ -8,9 +8,9 @@ from typing import Any
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
 from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import CONNECTOR, ignored_body, single_key_body, uuid
 from blockd.db import attachments, volumes
 from blockd.operations import export_placement
+from blockd.schemas import CONNECTOR, ignored_body, single_key_body, uuid
 from blockd.service import Service
 from blockd.times import format_optional_time
 from core.api.action import Action, Actions

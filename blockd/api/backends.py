@@ -11,9 +11,9 @@ import sqlalchemy as sa
 
 from blockd.api.listing import parse_boolean
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import ignored_body
 from blockd.db import snapshots, volume_types, volumes
 from blockd.fault import resource_not_found
+from blockd.schemas import ignored_body
 from blockd.service import BACKEND, ZONE, Service
 from blockd.tables import service as service_tables
 from blockd.times import format_time

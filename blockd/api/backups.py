@@ -10,7 +10,11 @@ import msgspec
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
 from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import links, with_project_variants
-from blockd.api.schemas import (
+from blockd.backup.manifest import VolumeAttributes
+from blockd.db import backups, disabled_services, job_queue, quotas, snapshots, volumes
+from blockd.operations import create_volume
+from blockd.operations.copy_volume import get_last_owner
+from blockd.schemas import (
     DESCRIPTION,
     NAME,
     as_bool,
@@ -21,10 +25,6 @@ from blockd.api.schemas import (
     stripped,
     uuid,
 )
-from blockd.backup.manifest import VolumeAttributes
-from blockd.db import backups, disabled_services, job_queue, quotas, snapshots, volumes
-from blockd.operations import create_volume
-from blockd.operations.copy_volume import get_last_owner
 from blockd.service import ZONE, Service
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
 from blockd.times import format_optional_time, format_time

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import integer, single_key_body, specs
 from blockd.api.volume_types import visible_extra_specs
 from blockd.db import volume_types
+from blockd.schemas import integer, single_key_body, specs
 from blockd.service import Service
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request

@@ -7,8 +7,8 @@ from typing import Any
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
 from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import DESCRIPTION, NAME, single_key_body, stripped, uuid
 from blockd.db import groups, job_queue, snapshots, volumes
+from blockd.schemas import DESCRIPTION, NAME, single_key_body, stripped, uuid
 from blockd.service import Service
 from blockd.states import SnapshotEvent
 from blockd.times import format_time

@@ -8,9 +8,9 @@ import sqlalchemy as sa
 
 from blockd.api.listing import Listing, fetch_page, list_response, parse_boolean
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import FULL_NAME, as_bool, flag, single_key_body, specs, stripped
 from blockd.db import groups
 from blockd.fault import resource_not_found
+from blockd.schemas import FULL_NAME, as_bool, flag, single_key_body, specs, stripped
 from blockd.service import Service
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request

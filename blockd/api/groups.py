@@ -17,9 +17,9 @@ from blockd.api.listing import (
     parse_boolean,
 )
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import DESCRIPTION, NAME, as_bool, flag, single_key_body, stripped, uuid
 from blockd.db import groups, job_queue, quotas, volumes
 from blockd.operations import create_volume, delete_volume
+from blockd.schemas import DESCRIPTION, NAME, as_bool, flag, single_key_body, stripped, uuid
 from blockd.service import ZONE, Service
 from blockd.states import VolumeEvent
 from blockd.times import format_time

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import get_authorized_row
-from blockd.api.schemas import ignored_body, metadata, single_key_body
 from blockd.db import volumes
+from blockd.schemas import ignored_body, metadata, single_key_body
 from blockd.service import Service
 from core.api.action import Action
 from core.api.call import ApiRequest

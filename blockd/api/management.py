@@ -12,10 +12,10 @@ from typing import Any
 from blockd.access import caller_project_id
 from blockd.api.listing import parse_query_integer
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
 from blockd.api.snapshots import format_snapshot
 from blockd.api.volume_view import format_detail, load_context
 from blockd.operations import manage_existing
+from blockd.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
 from blockd.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request

@@ -16,9 +16,9 @@ from blockd.api import snapshots as snapshots_api
 from blockd.api import volumes as volumes_api
 from blockd.api.listing import Listing, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import links, with_project_variants
-from blockd.api.schemas import single_key_body
 from blockd.db import messages, volume_types, volumes
 from blockd.fault import resource_not_found
+from blockd.schemas import single_key_body
 from blockd.service import Service
 from blockd.times import format_time
 from core.api.call import ApiRequest, ApiResponse

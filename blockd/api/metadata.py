@@ -11,8 +11,8 @@ import sqlalchemy as sa
 
 from blockd.access import get_authorized_row
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import metadata, single_key_body
 from blockd.db import snapshots, volumes
+from blockd.schemas import metadata, single_key_body
 from blockd.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request

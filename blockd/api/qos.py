@@ -9,9 +9,9 @@ import sqlalchemy as sa
 
 from blockd.api.listing import Listing, fetch_page, list_response, parse_boolean
 from blockd.api.paths import links, with_project_variants
-from blockd.api.schemas import FULL_NAME, single_key_body, specs
 from blockd.db import volume_types
 from blockd.fault import resource_not_found
+from blockd.schemas import FULL_NAME, single_key_body, specs
 from blockd.service import Service
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict

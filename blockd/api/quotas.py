@@ -7,8 +7,8 @@ from typing import Any
 from blockd.access import target_project_id
 from blockd.api.listing import parse_boolean
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import parse_integer, single_key_body
 from blockd.db import quotas
+from blockd.schemas import parse_integer, single_key_body
 from blockd.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import bad_request

@@ -7,7 +7,8 @@ from typing import Any
 from blockd.access import caller_project_id, get_authorized_row, get_visible_row, policy_target
 from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import (
+from blockd.db import job_queue, references, snapshots, volumes
+from blockd.schemas import (
     DESCRIPTION,
     NAME,
     as_bool,
@@ -17,7 +18,6 @@ from blockd.api.schemas import (
     single_key_body,
     stripped,
 )
-from blockd.db import job_queue, references, snapshots, volumes
 from blockd.service import Service
 from blockd.states import SNAPSHOT_STATUSES, SnapshotEvent
 from blockd.times import format_optional_time, format_time

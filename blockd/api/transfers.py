@@ -15,9 +15,9 @@ from typing import Any
 from blockd.access import caller_project_id, get_authorized_row
 from blockd.api.listing import Listing, Page, fetch_page, list_response, ownership_conditions
 from blockd.api.paths import links, with_project_variants
-from blockd.api.schemas import NAME, as_bool, flag, single_key_body, stripped, uuid
 from blockd.db import quotas, references, snapshots, volumes
 from blockd.fault import resource_not_found
+from blockd.schemas import NAME, as_bool, flag, single_key_body, stripped, uuid
 from blockd.service import Service
 from blockd.states import VolumeEvent
 from blockd.tables import transfer

@@ -11,7 +11,6 @@ from blockd.access import get_authorized_row, get_visible_row, policy_target
 from blockd.api.attach_actions import AttachActions
 from blockd.api.image_metadata import ImageMetadata
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import as_bool, flag, ignored_body, integer, single_key_body, uuid
 from blockd.db import attachments, job_queue, quotas, references, snapshots, volume_types, volumes
 from blockd.operations import (
     create_volume,
@@ -22,6 +21,7 @@ from blockd.operations import (
     upload_to_image,
 )
 from blockd.operations.copy_volume import get_last_owner
+from blockd.schemas import as_bool, flag, ignored_body, integer, single_key_body, uuid
 from blockd.service import Service
 from blockd.states import STATUSES, SnapshotEvent, VolumeEvent
 from core.api.action import Action, Actions

@@ -18,10 +18,10 @@ from blockd.api.listing import (
     parse_boolean,
 )
 from blockd.api.paths import with_project_variants
-from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
 from blockd.api.volume_view import format_detail, format_extended, format_summary, load_context
 from blockd.db import groups, references, volumes
 from blockd.operations import create_volume, delete_volume
+from blockd.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
 from blockd.service import Service
 from blockd.times import parse_time
 from core.api.call import ApiRequest, ApiResponse

@@ -9,10 +9,10 @@ from lxml import etree
 
 from blockd.backup.swift_target import raise_for_status
 from blockd.settings import BackupTarget
-from core.api.client import Reply
 from core.auth.s3_signature import Account, headers_for, path_of, query_of
 from core.env import Env
 from core.errors import Unavailable
+from core.http.client import Reply
 from core.http.external_client import ExternalClient
 
 NAMES_MAX = 1000

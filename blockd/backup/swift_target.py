@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from urllib.parse import quote
 
-from core.api.client import Client, Reply
 from core.auth.service_token import PROJECT_ID, ServiceIdentity
 from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.http.client import Client, Reply
 
 ACCOUNT = f"/v1/AUTH_{PROJECT_ID}"
 NAMES_MAX = 1000

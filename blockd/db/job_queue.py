@@ -16,10 +16,10 @@ from core.api.context import RequestContext
 from core.api.fault import conflict
 from core.auth.service_token import is_service
 from core.errors import Unavailable
+from core.fair_lock import REQUESTER
 from core.jobs.queue import POSTPONED_DEADLINE_S, Job, JobQueue, Requester
 from core.sql import rows
 from core.sql.database import Connection, after_commit
-from core.sql.fair_lock import REQUESTER
 from core.sql.rows import Row
 
 TABLE = job_tables.job

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd.api.schemas import stripped
 from blockd.db import job_queue, quotas, volumes
 from blockd.fault import resource_not_found, wrong_status
+from blockd.schemas import stripped
 from blockd.service import Service
 from blockd.states import USABLE, SnapshotEvent
 from blockd.tables import snapshot

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 import msgspec
 
 from blockd.access import caller_project_id, get_visible_row
-from blockd.api.schemas import as_bool, parse_integer, stripped
 from blockd.db import (
     backups,
     disabled_services,
@@ -24,6 +23,7 @@ from blockd.db import (
 )
 from blockd.fault import resource_not_found
 from blockd.operations.filesystems import Filesystem
+from blockd.schemas import as_bool, parse_integer, stripped
 from blockd.service import GIB, ZONE, Service
 from blockd.times import parse_time
 from core.api.context import EMPTY_TARGET, RequestContext

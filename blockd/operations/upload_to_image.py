@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import policy_target
-from blockd.api.schemas import as_bool
 from blockd.db import job_queue, volume_types, volumes
+from blockd.schemas import as_bool
 from blockd.service import Service
 from blockd.states import USABLE, VolumeEvent
 from blockd.times import format_optional_time

@@ -16,8 +16,8 @@ import click
 from cli.api_client import OpenStack, poll_until
 from cli.cloud.default_resources import IMAGE, PUBLIC
 from cli.demo.server import BOOT_TIMEOUT_S, STEP_TIMEOUT_S, step
-from core.api.client import Client
 from core.errors import NotFound, Refused, RingstackError
+from core.http.client import Client
 from core.installation import Installation
 from stackd.template.definition import ResolvedTemplate, StackDefinition
 

@@ -29,8 +29,8 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, Trans
 
 from cli.api_client import OpenStack
 from cli.options import credentials_option, json_option
-from core.api.client import Client, Reply
 from core.errors import Conflict, NotFound, Refused, Unavailable, describe
+from core.http.client import Client, Reply
 from core.installation import Installation, host_of, local_url
 from imaged.formats.detect import CONVERTIBLE_FORMATS, detect, rejection_reason
 from imaged.formats.finding import Finding

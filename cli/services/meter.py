@@ -15,8 +15,8 @@ from core.errors import Conflict, NotFound, Refused
 from core.installation import Installation
 from core.real import RealEnv
 from meterd.collection.chain import Chain, Finding
-from meterd.collection.settings import FILE, dump_settings, load
 from meterd.metrics.times import format_timestamp, parse_timestamp
+from meterd.settings import FILE, dump_settings, load
 from meterd.store.batches import RingBatches
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore

@@ -47,10 +47,10 @@ from cli.services.volume_attachment import (
 from cli.services.volume_attachment import (
     mounted_on as mounted,
 )
-from core.api.client import Reply
 from core.auth.keyring import Keyring
 from core.auth.service_token import PROJECT_ID, ServiceIdentity
 from core.errors import Conflict, NotFound, Refused, RingstackError, Unavailable
+from core.http.client import Reply
 from core.installation import Installation
 from core.real import RealEnv, write_durably
 from core.rpc.service_client import ServiceLink

@@ -9,8 +9,8 @@ import msgspec
 from msgspec.structs import replace
 
 from computed.contract import DesiredHostState, Domain, FirmwareVariables, HostReport
-from core.api.client import Reply
 from core.errors import NotFound, Unavailable
+from core.http.client import Reply
 from core.installation import Installation
 from core.rpc.service_client import ServiceLink
 

@@ -9,10 +9,10 @@ import sqlalchemy as sa
 from computed.access import authorize_for_project, caller_project, is_admin
 from computed.api import listing
 from computed.api.paths import with_project_variants
-from computed.api.schemas import aggregate_metadata, integer, single_key_body, trimmed_name
 from computed.api.services import get_host_or_404
 from computed.db import hosts, quotas, servers
 from computed.fault import not_implemented
+from computed.schemas import aggregate_metadata, integer, single_key_body, trimmed_name
 from computed.service import Service
 from computed.tables import host as tables
 from computed.times import format_precise_time

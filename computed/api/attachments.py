@@ -12,13 +12,13 @@ from computed import states
 from computed.access import get_authorized_server
 from computed.api import listing
 from computed.api.paths import with_project_variants
-from computed.api.schemas import any_address, as_bool, flag, single_key_body, tag, uuid
 from computed.create import block_device_mappings, nic_request
 from computed.create import request as create_request
 from computed.db import servers
 from computed.db.servers import ActionStart
 from computed.fault import resource_not_found
 from computed.jobs import devices, hotplug
+from computed.schemas import any_address, as_bool, flag, single_key_body, tag, uuid
 from computed.service import Service
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict

@@ -11,8 +11,8 @@ import sqlalchemy as sa
 from computed.access import is_admin
 from computed.api import listing
 from computed.api.paths import links, with_project_variants
-from computed.api.schemas import INT_MAX, as_bool, flag, integer, single_key_body, trimmed_name
 from computed.db import flavors
+from computed.schemas import INT_MAX, as_bool, flag, integer, single_key_body, trimmed_name
 from computed.service import Service
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest

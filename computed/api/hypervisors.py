@@ -8,9 +8,9 @@ from typing import Any
 
 from computed.api import listing
 from computed.api.paths import with_project_variants
-from computed.api.schemas import as_bool
 from computed.db import hosts, servers
 from computed.scheduler import filters
+from computed.schemas import as_bool
 from computed.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request

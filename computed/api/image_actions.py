@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from computed.access import get_authorized_server, policy_target
-from computed.api.schemas import integer, name
-from computed.api.schemas import metadata as validate_metadata
 from computed.create import request as create_request
 from computed.db import quotas, servers
 from computed.db.servers import ActionStart
 from computed.jobs import images, quiesce
+from computed.schemas import integer, name
+from computed.schemas import metadata as validate_metadata
 from computed.service import Service
 from core.api.action import Action
 from core.api.call import ApiRequest, ApiResponse

@@ -10,7 +10,7 @@ from computed.access import caller_project
 from computed.api import listing
 from computed.api.paths import links, with_project_variants
 from computed.api.proxies import API, LAST_PROXY_VERSION, ProxyClient, body_or_fault
-from computed.api.schemas import metadata, single_key_body
+from computed.schemas import metadata, single_key_body
 from computed.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request

@@ -9,10 +9,10 @@ import sqlalchemy as sa
 from computed.access import get_authorized_server, get_visible_server, is_visible, policy_target
 from computed.api import listing
 from computed.api.paths import with_project_variants
-from computed.api.schemas import single_key_body
 from computed.api.server_view import host_id
 from computed.db import consoles, migration_records, servers
 from computed.fault import resource_not_found
+from computed.schemas import single_key_body
 from computed.service import Service
 from computed.times import format_precise_time
 from core.api.call import ApiRequest

@@ -13,10 +13,10 @@ import sqlalchemy as sa
 
 from computed.api import listing
 from computed.api.paths import with_project_variants
-from computed.api.schemas import name as validate_name
-from computed.api.schemas import single_key_body
 from computed.db import hosts, quotas
 from computed.guest import keypairs
+from computed.schemas import name as validate_name
+from computed.schemas import single_key_body
 from computed.service import Service
 from computed.tables import flavor as tables
 from computed.times import format_precise_time

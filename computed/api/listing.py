@@ -14,8 +14,8 @@ import sqlalchemy as sa
 from computed import states
 from computed.access import is_admin
 from computed.api.regex_filter import Pattern
-from computed.api.schemas import FALSE, TRUE
 from computed.db import servers
+from computed.schemas import FALSE, TRUE
 from computed.times import end_of, parse_time
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request

@@ -6,13 +6,13 @@ from typing import Any
 
 from computed import states
 from computed.access import get_authorized_server
-from computed.api.schemas import empty, flag
-from computed.api.server_schemas import DISK_CONFIG
 from computed.create import request as create_request
 from computed.db import claims, flavors, hosts, migration_records, quotas, servers
 from computed.db.servers import ActionStart
 from computed.fault import not_implemented
 from computed.scheduler import select_host
+from computed.schemas import empty, flag
+from computed.server_schemas import DISK_CONFIG
 from computed.service import Service
 from core.api.action import Action
 from core.api.call import ApiRequest, ApiResponse

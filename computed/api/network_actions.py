@@ -5,10 +5,10 @@ from __future__ import annotations
 from urllib.parse import quote
 
 from computed.access import get_authorized_server
-from computed.api.schemas import any_address
 from computed.db import servers
 from computed.fault import error_message
 from computed.jobs.devices import get_ports
+from computed.schemas import any_address
 from computed.service import Service
 from core.api.action import Action
 from core.api.call import ApiRequest

@@ -9,9 +9,9 @@ from urllib.parse import quote, urlencode
 from computed.access import caller_project, get_authorized_server
 from computed.api.paths import with_project_variants
 from computed.api.proxies import API, LAST_PROXY_VERSION, ProxyClient
-from computed.api.schemas import single_key_body
 from computed.db import servers
 from computed.jobs.devices import get_ports
+from computed.schemas import single_key_body
 from computed.service import Service
 from core.api.body import decode_json
 from core.api.call import ApiRequest

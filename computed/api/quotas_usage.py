@@ -10,8 +10,8 @@ import sqlalchemy as sa
 from computed import states
 from computed.api import listing
 from computed.api.paths import with_project_variants
-from computed.api.schemas import as_bool, flag, parse_integer
 from computed.db import quotas, servers
+from computed.schemas import as_bool, flag, parse_integer
 from computed.service import Service
 from computed.times import format_precise_time, parse_time
 from core.api.call import ApiRequest

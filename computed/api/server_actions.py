@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from computed import states
+from computed import server_schemas, states
 from computed.access import get_authorized_server, policy_target
-from computed.api import server_schemas
 from computed.api.image_actions import ImageActions
 from computed.api.move_actions import MoveActions
 from computed.api.network_actions import NetworkActions
 from computed.api.paths import with_project_variants
-from computed.api.schemas import empty, integer
 from computed.api.server_view import render_server
 from computed.api.servers import begin_delete, without_extension_fields
 from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
@@ -27,6 +25,7 @@ from computed.fault import not_implemented
 from computed.guest import drive_secrets, image_properties
 from computed.jobs import images, move, power, rescue_rebuild
 from computed.jobs.devices import rename_ports
+from computed.schemas import empty, integer
 from computed.service import Service
 from core.api.action import Action, Actions
 from core.api.call import ApiRequest, ApiResponse

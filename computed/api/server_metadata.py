@@ -6,8 +6,8 @@ from typing import Any
 
 from computed.access import get_authorized_server
 from computed.api.paths import with_project_variants
-from computed.api.schemas import TAG_CHARS, metadata, single_key_body, tag
 from computed.db import quotas, servers
+from computed.schemas import TAG_CHARS, metadata, single_key_body, tag
 from computed.service import Service
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request

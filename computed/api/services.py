@@ -7,10 +7,10 @@ from typing import Any
 import sqlalchemy as sa
 
 from computed.api.paths import with_project_variants
-from computed.api.schemas import as_bool, flag
 from computed.db import hosts, servers
 from computed.fault import not_implemented
 from computed.scheduler import filters
+from computed.schemas import as_bool, flag
 from computed.service import DEFAULT_ZONE, Service
 from computed.times import format_precise_time
 from core.api.call import ApiRequest

@@ -9,8 +9,8 @@ from urllib.parse import quote, urlencode
 from computed.access import caller_project
 from computed.api import listing
 from computed.api.paths import with_project_variants
-from computed.api.schemas import integer, single_key_body
 from computed.fault import error_message
+from computed.schemas import integer, single_key_body
 from computed.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request

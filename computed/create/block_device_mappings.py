@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from computed.api.server_schemas import MAPPING_V2
+from computed.server_schemas import MAPPING_V2
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.sql.rows import Row

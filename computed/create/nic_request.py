@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from computed.access import is_admin
-from computed.api.schemas import UUID
+from computed.schemas import UUID
 from computed.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict

@@ -12,11 +12,11 @@ from typing import Any
 
 import msgspec
 
-from computed.api.schemas import UUID, as_bool
 from computed.create import local_disks
 from computed.create.block_device_mappings import image_mappings, merged_mappings, parse_device_name
 from computed.db import flavors
 from computed.guest import image_properties
+from computed.schemas import UUID, as_bool
 from computed.service import Service
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request

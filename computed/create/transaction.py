@@ -11,7 +11,6 @@ from typing import NamedTuple
 import sqlalchemy as sa
 
 from computed import states
-from computed.api.schemas import as_bool
 from computed.contract import ABSENT, STOPPED
 from computed.create import nic_request
 from computed.create import request as create_request
@@ -20,6 +19,7 @@ from computed.db import claims, flavors, hosts, quotas, servers
 from computed.jobs import devices
 from computed.jobs.server_job import fault_of
 from computed.scheduler import select_host
+from computed.schemas import as_bool
 from computed.service import Service
 from computed.tables import flavor as flavor_tables
 from computed.tables import host as host_tables

@@ -13,9 +13,9 @@ from urllib.parse import quote
 from computed.agent.console_relay import READ_WAIT_S
 from computed.contract import FREEZE_TIMEOUT_S, THAW_TIMEOUT_S
 from computed.fault import error_message
-from core.api.client import Reply
 from core.env import Env
 from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.http.client import Reply
 from core.installation import Installation
 from core.rpc.mtls import Trust
 from core.rpc.service_client import ServiceLink

@@ -16,12 +16,12 @@ import sqlalchemy as sa
 
 from blockd.operations.filesystems import Filesystem
 from blockd.volume_api import Volume, VolumeRequest
-from computed.api.server_schemas import DNS_LABEL
 from computed.create import local_disks
 from computed.create import request as create_request
 from computed.db import hosts, servers
 from computed.guest import image_properties
 from computed.jobs.server_job import ServerJob, retry_error
+from computed.server_schemas import DNS_LABEL
 from computed.service import Service
 from core.api.context import RequestContext
 from core.errors import Conflict, NotFound, Refused

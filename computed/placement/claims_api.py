@@ -7,11 +7,11 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.api.schemas import uuid
 from computed.db import claims
 from computed.placement.candidates import Candidate, ProviderSummary, RequestGroup, find_candidates
 from computed.placement.fault import concurrent_update
 from computed.placement.query import AMOUNT_MAX, load_provider_summaries, parse_request_groups
+from computed.schemas import uuid
 from computed.service import Service
 from computed.tables import provider as tables
 from core.api.call import ApiRequest

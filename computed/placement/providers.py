@@ -10,8 +10,6 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.api.schemas import name as validate_name
-from computed.api.schemas import uuid
 from computed.placement.candidates import can_allocate, matches_group
 from computed.placement.fault import DUPLICATE, IN_USE, CodedFault, concurrent_update
 from computed.placement.query import (
@@ -20,6 +18,8 @@ from computed.placement.query import (
     parse_request_groups,
 )
 from computed.placement.standard import CLASSES, TRAITS
+from computed.schemas import name as validate_name
+from computed.schemas import uuid
 from computed.service import Service
 from computed.tables import provider as tables
 from core.api.call import ApiRequest, ApiResponse

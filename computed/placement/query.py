@@ -7,9 +7,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.api.schemas import UUID
 from computed.placement.candidates import ProviderSummary, RequestGroup
 from computed.scheduler.filters import Inventory
+from computed.schemas import UUID
 from computed.tables import provider as tables
 from core.api.body import decode_json
 from core.api.call import ApiRequest

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
 
-from core.api.client import BODY_BYTES_MAX, TIMEOUT_S, Reply
 from core.errors import Unavailable
+from core.http.client import BODY_BYTES_MAX, TIMEOUT_S, Reply
 from core.http.ssrf import Network, ParsedUrl, check
 from core.observability.trace import Span
 

@@ -22,11 +22,11 @@ import sqlalchemy as sa
 
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
+from core.fair_lock import REQUESTER
 from core.jobs.attempt import Attempt, AttemptLost, current
 from core.jobs.queue import LEASE_US, SECOND_US, Job, JobQueue
 from core.sql import rows
 from core.sql.database import Connection, Database
-from core.sql.fair_lock import REQUESTER
 from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.worker")

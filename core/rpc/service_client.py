@@ -1,6 +1,7 @@
 """RPC client that sends HTTP-style requests to another daemon of this cloud.
 
-`call` has the same interface as in `core.api.client.Client`, but the link authenticates the caller.
+`call` has the same interface as in `core.http.client.Client`, but the link authenticates the
+caller.
 
 Credentials never cross the network in plaintext: the link is a Unix socket on one machine and TLS
 between machines.
@@ -13,10 +14,10 @@ from typing import Any
 
 import msgspec
 
-from core.api.client import TIMEOUT_S, Reply
 from core.auth.identity_address import locate_identity_service
 from core.env import Env
 from core.errors import Unavailable
+from core.http.client import TIMEOUT_S, Reply
 from core.installation import Installation
 from core.rpc import service_wire as wire
 from core.rpc.link import Link

@@ -26,10 +26,10 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
 
 from core.errors import Corrupt, Full, Unavailable
+from core.fair_lock import FairLock
 from core.observability.trace import Span
 from core.sql import sqlite
 from core.sql.clock import Clock
-from core.sql.fair_lock import FairLock
 from core.sql.outage import OutageTracker
 
 log = logging.getLogger("ringstack.database")

@@ -8,9 +8,9 @@ the holes, and frozen.
 from __future__ import annotations
 
 from core.errors import NotFound, Refused, Unavailable
+from core.fair_lock import FairLock
 from core.jobs.attempt import confirm
 from core.runtime import sandbox
-from core.sql.fair_lock import FairLock
 from core.sql.rows import Row
 from imaged.content import ImageStore, data_runs, raw_volume_id, round_up_to_block
 from imaged.formats.detect import CONVERTIBLE_FORMATS, rejection_reason

@@ -28,10 +28,10 @@ import yaml
 from core.errors import Refused
 from core.sql.rows import Row
 from meterd.accounting.billable_resources import KINDS
-from meterd.collection.yaml_lines import read
 from meterd.metrics.fault import invalid_value
 from meterd.metrics.validators import Path as ValuePath
 from meterd.metrics.validators import fields, list_of, mapping, text
+from meterd.yaml_lines import read
 
 FILE = "prices.yaml"
 HOUR_US = 3_600_000_000

@@ -16,15 +16,15 @@ from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Changes, Connection
 from core.sql.rows import Row
+from meterd import periodic_lease
 from meterd.accounting.billable_resources import (
     BATCH_SIZE,
     KINDS,
     BillableState,
     billable_resources,
 )
-from meterd.collection import periodic_lease
-from meterd.collection.settings import SettingsFile
 from meterd.service import Service
+from meterd.settings import SettingsFile
 from meterd.tables.usage import usage
 
 log = logging.getLogger("ringstack.usage")

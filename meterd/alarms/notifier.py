@@ -24,8 +24,8 @@ from core.sql.rows import Row
 from meterd.alarms import action, alarms
 from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
-from meterd.collection.settings import shared_settings
 from meterd.service import Service
+from meterd.settings import shared_settings
 from meterd.tables.alarm import alarm_job
 
 log = logging.getLogger("ringstack.alarms")

@@ -26,7 +26,6 @@ from meterd.alarms.definition import (
     basic_rules,
 )
 from meterd.alarms.evaluation import Statistics
-from meterd.collection.settings import shared_settings
 from meterd.metrics.creator import creator_of
 from meterd.metrics.fault import InputFault
 from meterd.metrics.operations import CROSS_METRIC_METHODS
@@ -34,6 +33,7 @@ from meterd.metrics.resource_types import require_type
 from meterd.metrics.resources import fields_of
 from meterd.metrics.search import Search
 from meterd.service import Service
+from meterd.settings import shared_settings
 
 METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
 SECOND_US = 1_000_000

@@ -19,9 +19,9 @@ from core.telemetry import batches
 from core.telemetry.batches import BATCH_BYTES_MAX, Batch, Reading
 from meterd.collection import servers
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
-from meterd.collection.settings import SettingsFile
 from meterd.contract import SignedBatch
 from meterd.service import Service
+from meterd.settings import SettingsFile
 
 log = logging.getLogger("ringstack.metering")
 

@@ -27,7 +27,7 @@ from core.sql.rows import Row
 from core.telemetry.batches import SERVER
 from imaged.states import READABLE
 from imaged.tables.image import image
-from meterd.collection import periodic_lease
+from meterd import periodic_lease
 from meterd.collection.resource_registry import (
     CREATED_BY_SERVICE,
     RESOURCES,
@@ -36,12 +36,12 @@ from meterd.collection.resource_registry import (
     ResourceSample,
 )
 from meterd.collection.servers import TYPES, name_of, parts_of
-from meterd.collection.settings import SettingsFile
 from meterd.metrics import metrics
 from meterd.metrics.resource_id import CHARS_MAX
 from meterd.metrics.resources import CURRENT
 from meterd.prometheus import series
 from meterd.service import Account, Service
+from meterd.settings import SettingsFile
 from networkd.tables.router import floatingip
 
 log = logging.getLogger("ringstack.metering")

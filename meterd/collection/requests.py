@@ -17,8 +17,8 @@ from core.errors import RingstackError
 from meterd.collection.meters import API_REQUEST
 from meterd.collection.pollsters import BATCH_SIZE, caller_resource
 from meterd.collection.resource_registry import ResourceRegistry, ResourceSample
-from meterd.collection.settings import SettingsFile
 from meterd.service import Service
+from meterd.settings import SettingsFile
 
 log = logging.getLogger("ringstack.metering")
 

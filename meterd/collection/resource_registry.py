@@ -21,12 +21,12 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd import tables
 from meterd.collection.meters import UNITS
-from meterd.collection.settings import POLICY, SettingsFile
 from meterd.contract import Incoming
 from meterd.metrics import archive_policy, creator, metrics, resources
 from meterd.metrics.defaults import TYPES, attributes_of
 from meterd.metrics.resource_id import resource_id
 from meterd.service import Service
+from meterd.settings import POLICY, SettingsFile
 
 log = logging.getLogger("ringstack.metering")
 

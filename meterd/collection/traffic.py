@@ -20,8 +20,8 @@ from meterd.collection.host_calls import AHEAD_US_MAX, RULE
 from meterd.collection.meters import ACCOUNT_METERS, BUCKET_METERS
 from meterd.collection.pollsters import BATCH_SIZE, account_resource, bucket_resources
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
-from meterd.collection.settings import SettingsFile
 from meterd.service import Service
+from meterd.settings import SettingsFile
 
 
 class TrafficCalls:

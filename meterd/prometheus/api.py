@@ -20,7 +20,6 @@ from core.api.fault import Fault, forbidden
 from core.api.route import PUBLIC, Route
 from core.cooperative_yield import iterate_cooperatively, yield_to_others
 from core.errors import Refused
-from meterd.collection.settings import shared_settings
 from meterd.contract import Incoming
 from meterd.prometheus import arguments, remote_write, series
 from meterd.prometheus.fault import QueryFault
@@ -29,6 +28,7 @@ from meterd.prometheus.scrape import SERIES_MAX, Scrape
 from meterd.prometheus.series import NAME, Labels, Matcher, Series
 from meterd.promql.errors import BAD_DATA, EXECUTION, QueryError
 from meterd.service import Service
+from meterd.settings import shared_settings
 
 API_PREFIX = "/api/v1"
 FORM = "application/x-www-form-urlencoded"

@@ -6,8 +6,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from core.api.client import Reply
 from core.errors import NotFound, Unavailable
+from core.http.client import Reply
 from core.rpc.service_client import ServiceLink
 from networkd.contract import HostReport, HostState
 

@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.database import Connection
 from networkd.contract import HostReport
-from networkd.hostsync.sent_versions import SentVersions
+from networkd.sent_versions import SentVersions
 from networkd.tables import host, port, router
 
 TABLE = host.sent_state

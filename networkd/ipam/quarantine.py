@@ -19,8 +19,8 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.contract import HostReport, RetainedPort
-from networkd.hostsync.sent_versions import SentVersions
 from networkd.ipam.addresses import AddressSpace, number
+from networkd.sent_versions import SentVersions
 from networkd.tables import host, network, port, router
 
 TABLE = port.quarantine

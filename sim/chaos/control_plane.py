@@ -18,9 +18,9 @@ from apid.check.compare import open_facts_database
 from apid.check.facts import COLUMNS, JOB
 from apid.check.gather import Values, fetch_rows
 from blockd.backup.swift_target import ACCOUNT
-from core.api.client import Client
 from core.auth.keyring import Keyring
 from core.auth.service_token import ServiceIdentity
+from core.http.client import Client
 from core.installation import Installation, host_of
 from core.real import RealEnv
 from core.sql.database import Database

@@ -10,8 +10,8 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple, Protocol
 
-from core.api.client import Client
 from core.errors import Unavailable
+from core.http.client import Client
 from sim.plane.ledger import Ledger
 
 MICROVERSIONS = {"compute": "compute 2.90", "volume": "volume 3.68"}

@@ -13,9 +13,9 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import PUBLIC, Route
 from core.api.schema import any_object
+from core.fair_lock import REQUESTER
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.fair_lock import REQUESTER
 from core.sql.rows import Row
 from stackd.admin_rights import admins_of, contributing_admins
 from stackd.api import hidden_parameters, view

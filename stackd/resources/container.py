@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 from urllib.parse import quote, urlsplit
 
-from core.api.client import Reply
 from core.errors import NotFound, Refused
+from core.http.client import Reply
 from stackd.containers import account_of, path_of
 from stackd.db.stacks import ADOPT, CHECK
 from stackd.fault import TemplateFault

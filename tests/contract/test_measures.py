@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.fair_lock import REQUESTER
 from core.limits import FRAME_BYTES_MAX
 from core.rpc.link import Link
-from core.sql.fair_lock import REQUESTER
 from meterd import wire
 from meterd.aggregates.offload import CancelCheck, run_cancellable
 from meterd.calculations import CALCULATIONS

@@ -11,7 +11,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from core.api.client import Client
+from core.http.client import Client
 from core.http.message import Request, Response
 from dashboard.login_links import PER_USER_MAX, LoginLinks
 from dashboard.pages.network.networks import free_cidr

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from core.api.client import Reply
 from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import SERVICE
+from core.http.client import Reply
 from core.telemetry.traffic import Report
 from dashboard.charts.time_series import chart_of, path_of, rounded_up
 from tests.support.console_harness import ConsoleHarness, ConsoleUser

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from blockd import times
 from blockd.api.backups import decode_record
-from blockd.api.schemas import metadata, parse_integer, specs
 from blockd.backup import manifest
 from blockd.backup.manifest import CHUNK_BYTES, Chunk, Manifest
+from blockd.schemas import metadata, parse_integer, specs
 from core.api.fault import Fault
 from core.errors import Corrupt
 from imaged import locations

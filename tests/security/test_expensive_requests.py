@@ -15,16 +15,16 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
+from authd import revocations
 from authd.credential import credentials, trusts
 from authd.tables.revocation import revocation
-from authd.token import revocations
 from computed import purge
 from computed.api.regex_filter import Pattern
 from computed.db import servers
 from core.api.fault import Fault
 from core.auth.revocation import AUDIT, USER
+from core.fair_lock import REQUESTER, FairLock
 from core.sql import rows
-from core.sql.fair_lock import REQUESTER, FairLock
 from core.sql.rows import Row
 from imaged import limits
 from imaged.db.images import TABLE

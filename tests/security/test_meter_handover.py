@@ -12,7 +12,7 @@ import pytest
 
 from meterd.collection.pollsters import Pollsters
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
-from meterd.collection.settings import SettingsFile
+from meterd.settings import SettingsFile
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from core.errors import Unavailable
-from core.sql.fair_lock import REQUESTER
+from core.fair_lock import REQUESTER
 from meterd.query_runner import SearchLimiter
 from tests.support.telemetry_harness import TelemetryHarness
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 
-from core.api.client import Client
+from core.http.client import Client
 from core.observability.log import AccessLog, JsonFormatter
 from core.observability.redaction import redacted
 from core.sql.database import Database

@@ -20,9 +20,9 @@ import sqlalchemy as sa
 
 from core.auth.access_rules import AccessRule, pattern_of, permits
 from core.cooperative_yield import iterate_cooperatively
+from core.fair_lock import REQUESTER
 from core.jobs.queue import Job, JobQueue, Requester, job_table
 from core.real import RealEnv
-from core.sql.fair_lock import REQUESTER
 from imaged.formats.vmdk import descriptor_problems
 from imaged.worker import CONCURRENT_JOBS
 from proxy.s3.errors import S3Error

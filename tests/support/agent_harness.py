@@ -16,8 +16,8 @@ import msgspec
 from computed.agent.api_client import ComputeApiClient
 from computed.agent.loop import Agent, CommandLog
 from computed.contract import HostReport, Observed
-from core.api.client import Reply
 from core.errors import Unavailable
+from core.http.client import Reply
 from core.sql.database import Database
 from sim.loop import SimLoop
 from sim.plane.database import Connection, path_of

@@ -19,7 +19,7 @@ import authd.migrations
 import blockd.app
 import blockd.db.job_queue
 import imaged.job_queue
-from authd.credential.vault import Vault
+from authd.vault import Vault
 from computed.agent.api_client import ComputeApiClient
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.freezer import Freezer
@@ -33,7 +33,6 @@ from computed.placement import app as placement
 from computed.rules import RULES
 from computed.service import Service
 from computed.subscriptions import subscribe
-from core.api.client import Reply as ClientReply
 from core.api.fault import unauthorized
 from core.api.in_process_client import InProcessClient
 from core.auth import keyring as keys
@@ -44,6 +43,7 @@ from core.auth.policy import Policy
 from core.auth.revocation import RevocationList
 from core.auth.token import audit_text, encrypt_identity
 from core.errors import NotFound, Refused, Unavailable
+from core.http.client import Reply as ClientReply
 from core.http.server import Request
 from core.rpc import service_wire as wire
 from core.rpc.service_client import ServiceLink

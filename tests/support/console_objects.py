@@ -11,13 +11,13 @@ from msgspec import msgpack
 
 from authd.service import Service
 from authd.token.lookups import Lookups
-from core.api.client import Reply
 from core.auth import identity_wire as wire
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.identity_client import IdentityLink
 from core.env import Env
 from core.errors import Unavailable
+from core.http.client import Reply
 from core.http.server import Request
 from core.observability.metrics import Metrics
 from core.rpc.service_server import read_response_body
@@ -69,7 +69,7 @@ class DirectLink:
 
 
 class ConsoleObjectStore:
-    """An object store with the `call` method of `core.api.client.Client`.
+    """An object store with the `call` method of `core.http.client.Client`.
 
     `calls` lists the requests since it was last cleared.
     """

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from core.api.client import Reply
 from core.env import Env
+from core.http.client import Reply
 from core.http.message import Request
 from core.rpc.service_server import read_response_body
 from proxy.swift.app import SwiftApi
@@ -18,7 +18,7 @@ KEY = b"k" * 32
 
 
 class ObjectStore:
-    """An in-process object store with the `call` method of `core.api.client.Client`."""
+    """An in-process object store with the `call` method of `core.http.client.Client`."""
 
     def __init__(self, env: Env) -> None:
         root = RootCredentials("A" * 20, "S" * 40, "admin:admin", "key", "AUTH_admin", KEY)

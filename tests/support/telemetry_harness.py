@@ -22,7 +22,6 @@ from meterd.alarms import app as alarms
 from meterd.alarms import events
 from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.rules import RULES as ALARM_RULES
-from meterd.collection.settings import FILE
 from meterd.local_measures import LocalMeasures
 from meterd.metrics import app as metrics
 from meterd.metrics import rules as metric_rules
@@ -31,6 +30,7 @@ from meterd.prometheus import app as prometheus
 from meterd.prometheus.rules import RULES as SERIES_RULES
 from meterd.samples import api as samples
 from meterd.service import Service
+from meterd.settings import FILE
 from meterd.tables import alarm
 from tests.model.memory_store import MemoryStore
 from tests.support.compute_harness import PROJECTS, InProcessLink

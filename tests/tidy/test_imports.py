@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import graphlib
 import importlib.util
 import subprocess
 import sys
@@ -77,3 +78,15 @@ def test_import_linter_contracts_hold() -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_no_modules_import_each_other() -> None:
+    """Imports inside functions and under `TYPE_CHECKING` also count."""
+    imports: dict[str, set[str]] = {}
+    for module in modules():
+        names = set(module.imports())
+        # An imported name is either a module or a member of one.
+        names |= {name.rpartition(".")[0] for name in names}
+        imports[module.path.removesuffix(".py").replace("/", ".")] = names
+    # `prepare` raises CycleError, which lists the modules of the cycle.
+    graphlib.TopologicalSorter(imports).prepare()

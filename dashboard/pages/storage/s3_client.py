@@ -13,9 +13,9 @@ from xml.sax.saxutils import escape
 
 from lxml import etree
 
-from core.api.client import Reply
 from core.auth.s3_signature import Account, path_of, signed_url
 from core.errors import NotFound, Refused, RingstackError, Unavailable
+from core.http.client import Reply
 from dashboard.request_context import PageRequest, raise_for_status, with_request_id
 from dashboard.session import Session
 

@@ -33,8 +33,8 @@ from meterd.alarms.query import (
     parse_sorts,
 )
 from meterd.alarms.statistics import check_rule
-from meterd.collection.settings import shared_settings
 from meterd.service import Service
+from meterd.settings import shared_settings
 
 COLLECTION_PATH = "/v2/alarms"
 ITEM_PATH = COLLECTION_PATH + "/{alarm_id}"

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from authd import purge
-from authd.token import revocations
+from authd import purge, revocations
 from core.auth.identity_wire import REVOCATION_RETENTION_US
 from tests.support.identity_harness import DEMO_PASSWORD, IdentityHarness
 

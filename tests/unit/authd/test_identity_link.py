@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from authd import revocations
 from authd.accounts import members, numbers
-from authd.token import revocations
 from authd.token.lookups import Lookups
 from authd.token.revocation_feed import RevocationFeed
 from core.auth.identity_client import IdentityLink

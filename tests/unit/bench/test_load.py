@@ -21,7 +21,7 @@ def test_each_operation_runs_once_and_the_run_ends():
         return GOOD
 
     tally = run(action, iter(range(100)))
-    assert sorted(tally.done) == list(range(100))
+    assert sorted(tally.succeeded) == list(range(100))
     assert len(tally.latencies) == 100
     assert not tally.errors
     assert tally.rate == 100 / tally.seconds
@@ -40,7 +40,7 @@ def test_errors_are_counted_by_reason_not_as_operations():
 
     tally = run(action, iter(range(30)), check=check)
     assert tally.errors == {"ConnectionFailed": 10, "answered 500": 10}
-    assert sorted(tally.done) == list(range(2, 30, 3))
+    assert sorted(tally.succeeded) == list(range(2, 30, 3))
 
 
 def test_a_dead_server_ends_the_run():
@@ -73,5 +73,5 @@ def test_tallies_of_rounds_can_be_added():
     first, second = run(action, iter(range(5))), run(action, iter(range(5, 7)))
     seconds = first.seconds + second.seconds
     first.add(second)
-    assert sorted(first.done) == list(range(7))
+    assert sorted(first.succeeded) == list(range(7))
     assert first.seconds == seconds

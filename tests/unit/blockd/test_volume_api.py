@@ -18,9 +18,9 @@ from core.api.context import RequestContext
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
 from core.errors import NotFound, Refused, Unavailable
+from core.fair_lock import REQUESTER
 from core.sql import rows
 from core.sql.database import Connection
-from core.sql.fair_lock import REQUESTER
 from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 SERVERS = ("aaaaaaaa-0000-4000-8000-000000000001", "aaaaaaaa-0000-4000-8000-000000000002")

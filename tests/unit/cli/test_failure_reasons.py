@@ -13,8 +13,8 @@ from click.testing import CliRunner
 
 from cli.demo.server import ServerDemo
 from cli.main import LazyGroup
-from core.api.client import Client
 from core.errors import Unavailable, describe
+from core.http.client import Client
 
 
 @pytest.mark.parametrize(

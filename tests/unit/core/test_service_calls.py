@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from core.api.client import Client, Reply
 from core.auth import keyring as keys
 from core.auth.authenticator import Authenticator
 from core.auth.keyring import Keyring
 from core.auth.revocation import RevocationList
 from core.auth.service_token import PROJECT_ID, ServiceIdentity
 from core.errors import Unavailable
+from core.http.client import Client, Reply
 from core.http.server import HttpServer, Request, Response
 from tests.support.identity_harness import FakeClockEnv
 

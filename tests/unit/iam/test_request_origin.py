@@ -6,9 +6,9 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from core.api.client import Reply
 from core.auth.service_token import daemon_of
 from core.errors import Unavailable
+from core.http.client import Reply
 from core.http.server import Request
 from core.rpc.service_server import CALLER, request_of
 from core.rpc.service_wire import CallHead

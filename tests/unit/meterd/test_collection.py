@@ -14,7 +14,7 @@ from core.errors import Unavailable
 from core.telemetry import batches
 from core.telemetry.batches import Batch, Reading
 from meterd.collection.pollsters import Pollsters
-from meterd.collection.settings import FILE
+from meterd.settings import FILE
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import KEY, TelemetryHarness
 

@@ -14,8 +14,8 @@ import pytest
 
 from meterd.alarms.alarms import time_text
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
-from meterd.collection.settings import SettingsFile
 from meterd.samples.api import Samples
+from meterd.settings import SettingsFile
 from tests.support.compute_harness import PROJECTS
 from tests.support.identity_harness import Reply
 from tests.support.telemetry_harness import TelemetryHarness

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meterd.collection import periodic_lease
+from meterd import periodic_lease
 from tests.support.telemetry_harness import TelemetryHarness
 
 

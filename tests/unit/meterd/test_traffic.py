@@ -10,16 +10,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from core.api.client import Reply
 from core.errors import Unavailable
+from core.http.client import Reply
 from core.http.message import Request, Response
 from core.telemetry.traffic import BUCKETS_MAX, Report
 from dashboard.pages.telemetry.measurements import bucket_expression, volume_expression
 from meterd.alarms.evaluator import Evaluator
 from meterd.collection.pollsters import IS_BUCKET, Pollsters
 from meterd.collection.resource_registry import ResourceRegistry
-from meterd.collection.settings import SettingsFile
 from meterd.service import Account
+from meterd.settings import SettingsFile
 from proxy.traffic import BUCKET_CONTEXT_KEY, Traffic
 from store.record import Draft, ObjectName
 from tests.support.alarm_definitions import threshold

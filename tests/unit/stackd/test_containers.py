@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from core.api.client import Reply
+from core.http.client import Reply
 from tests.support.compute_harness import PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from computed.api.schemas import (
+from computed.fault import not_implemented
+from computed.schemas import (
     address,
     any_address,
     base64_text,
@@ -17,7 +18,6 @@ from computed.api.schemas import (
     trimmed_name,
     uuid,
 )
-from computed.fault import not_implemented
 from core.api.fault import bad_request
 from core.api.microversion import Version
 from core.api.schema import (

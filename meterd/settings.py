@@ -20,7 +20,7 @@ from core.errors import Refused
 from core.http.ssrf import Network
 from core.sql.rows import Row
 from core.telemetry.batches import Settings as HostSettings
-from meterd.collection import yaml_lines
+from meterd import yaml_lines
 from meterd.collection.meters import LEVELS, SERVER_METERS, TRAFFIC, UNITS, names_of
 from meterd.metrics import archive_policy
 from meterd.metrics.archive_policies import SPANS
