@@ -133,7 +133,7 @@ class OpenStack:
         return next((row for row in rows if row["name"] == name), None)
 
     async def host_is_up(self, name: str) -> bool | None:
-        """Return True if the compute host is up, else None, for use with `until`.
+        """Return True if the compute host is up, else None, for use with `poll_until`.
 
         Raises:
             Conflict: An operator has forced the host down.

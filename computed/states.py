@@ -38,8 +38,8 @@ UNDELETED_STATES = (
 class Action(NamedTuple):
     """A transition of the server state machine.
 
-    The action is allowed in `states` while no task is running. `task` is its task state, and `end`
-    its resulting state, or empty if the state does not change.
+    The action is allowed in `states` while no task is running. `task_state` is its task state, and
+    `end` its resulting state, or empty if the state does not change.
     """
 
     name: str

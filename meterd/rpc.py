@@ -30,7 +30,7 @@ Operation = Callable[[Any], Awaitable[Any]]
 class RpcServer:
     """RPC handler for callers that authenticated with the installation key.
 
-    `opened` returns the measures store, and may be slow on its first call.
+    `open_measures` returns the measures store, and may be slow on its first call.
     """
 
     def __init__(self, env: Env, key: bytes, open_measures: Callable[[], Measures]) -> None:

@@ -1,7 +1,7 @@
 """A device's log and index, with the lookups and accounting that its components share.
 
 `Device` extends `IndexedLog` with recovery and the write path. Components that `Device` owns, such
-as `Damage`, `Generation` and `Reclaim`, depend only on this module.
+as `DamageTracker`, `Generation` and `Reclaim`, depend only on this module.
 """
 
 from __future__ import annotations

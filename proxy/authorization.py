@@ -87,8 +87,8 @@ def with_reauthorization(
     """Return a commit condition that repeats authorization, then runs `check`.
 
     The object can change between authorization and commit, so the object-dependent `results` are
-    evaluated again. The condition raises `refuse()` if the request is not allowed on the record
-    that the commit replaces.
+    evaluated again. The condition raises `denial_error()` if the request is not allowed on the
+    record that the commit replaces.
     """
     pending = [result for result in results if result is not None and result.depends_on_object]
     if not pending:

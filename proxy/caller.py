@@ -39,7 +39,7 @@ class Identity(NamedTuple):
     every account.
 
     `verified` is the authenticated identity, from which ACLs take names. `access_rules_allow` tests
-    a method and path against the token's access rules; None allows all requests. `holder` has the
+    a method and path against the token's access rules; None allows all requests. `iam` has the
     IAM attributes of a caller that signs with an access key.
     """
 

@@ -50,8 +50,8 @@ def rebalance_exactly(grid: Grid, table: Table, moved: Flags, rng: SeededRandom)
 class _LevelRebalance:
     """Rebalance state for one tree level.
 
-    `here` holds each replica's failure domain on this level, and `above` its domain one level up.
-    `home` holds the replica's device, if it has one.
+    `domains` holds each replica's failure domain on this level, and `parent_domains` its domain one
+    level up. `devices` holds the replica's device, if it has one.
     """
 
     def __init__(

@@ -72,7 +72,7 @@ class Services(NamedTuple):
         return RequestContext(self.block.policy, SERVICE)
 
 
-# The second argument is the row that the rule's query returned (`Difference.about`).
+# The second argument is the row that the rule's query returned (`Difference.finding`).
 Repairer = Callable[[Services, Any], Awaitable[None]]
 
 

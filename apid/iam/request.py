@@ -70,8 +70,8 @@ class Page(NamedTuple):
 class IamRequest(NamedTuple):
     """An authenticated IAM or STS request.
 
-    `number` is the account number, and `db` is the transaction for the whole request. `context`
-    holds the values that policy conditions can test.
+    `db` is the transaction for the whole request.
+    `context` holds the values that policy conditions can test.
     """
 
     identity_service: Service

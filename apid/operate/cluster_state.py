@@ -38,8 +38,8 @@ class ClusterState(NamedTuple):
 class RebalanceProgress(NamedTuple):
     """The progress of a ring change.
 
-    `left_bytes` and `left_parts` cover all its epochs. `awaited` lists devices that should receive
-    data but do not respond.
+    `left_bytes` and `left_parts` cover all its epochs. `unresponsive_targets` lists devices that
+    should receive data but do not respond.
     """
 
     epoch: int
@@ -56,7 +56,7 @@ class QuorumStatus(NamedTuple):
 
     Attributes:
         silent: Devices that do not respond.
-        doubtful: Devices that cannot vote until they have resynchronised from the others.
+        resyncing: Devices that cannot vote until they have resynchronised from the others.
         serving: Devices that accept writes.
     """
 

@@ -49,7 +49,7 @@ T = TypeVar("T")
 class RingSnapshot(NamedTuple):
     """A point-in-time view of the ring.
 
-    `stand` is None if no data is moving. `staged` lists the staged changes beyond `goal`.
+    `progress` is None if no data is moving. `staged` lists the staged changes beyond `goal`.
     """
 
     live: ClusterState

@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class TtlCache(Generic[T]):
-    """A cached result of `fetch`, refreshed when it is older than `fresh_s`.
+    """A cached result of `fetch`, refreshed when it is older than `ttl_s`.
 
     Exceptions from a refresh propagate to the waiting callers. If a refresh is slow, callers get
     the previous value where possible, and the refresh continues for later callers.

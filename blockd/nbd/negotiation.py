@@ -105,7 +105,8 @@ class Negotiation:
     def feed(self, data: bytes) -> bytes:
         """Consume bytes from the client and return the reply bytes.
 
-        Once `agreed` is set, `rest()` returns the bytes that followed the last option.
+        Once `negotiated` is set, `take_remaining()` returns the bytes that followed the last
+        option.
 
         Raises:
             ProtocolViolation: The client violated the protocol.

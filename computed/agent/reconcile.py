@@ -1,7 +1,7 @@
 """Planning of the steps that bring a host's guests to their desired state. Pure.
 
-`steps` returns the ordered steps that are possible now. The agent runs them, observes again and
-replans. Every step is idempotent, so replanning after a crash yields the remaining steps.
+`plan_steps` returns the ordered steps that are possible now. The agent runs them, observes again
+and replans. Every step is idempotent, so replanning after a crash yields the remaining steps.
 
 A guest that powered itself off stays off. A guest is started only if it has a pending start or
 reboot command, does not exist, or has crashed, as after a power cut.

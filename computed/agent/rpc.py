@@ -40,7 +40,7 @@ class Password(msgspec.Struct, frozen=True):
 class AgentRpc:
     """Request handler for the guests of this process.
 
-    `holder` returns the hypervisor of a server or raises NotFound.
+    `hypervisor_of` returns the hypervisor of a server or raises NotFound.
     """
 
     def __init__(

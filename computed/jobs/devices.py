@@ -306,7 +306,7 @@ async def record_attached(
 
 
 async def complete_disks(job: ServerJob) -> None:
-    """Run `complete` for the job's server in a separate transaction."""
+    """Run `complete_attachments` for the job's server in a separate transaction."""
     async with job.transaction() as db:
         await complete_attachments(db, job.service, job.server_id)
 

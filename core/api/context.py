@@ -1,8 +1,8 @@
 """The request context: the caller's identity and its policy checks.
 
 Each service checks its own policy. A call into another service keeps the identity but uses that
-service's rules (`under`). A service acting for itself uses the service identity (`elevated`), so it
-never uses the caller's rights by accident.
+service's rules (`with_policy`). A service acting for itself uses the service identity (`elevated`),
+so it never uses the caller's rights by accident.
 """
 
 from __future__ import annotations

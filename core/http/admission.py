@@ -62,7 +62,7 @@ def origin_of(address: str) -> str:
 
 
 class Admission(Generic[V]):
-    """The set of a server's connections, limited to `most`."""
+    """The set of a server's connections, limited to `limit`."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit

@@ -58,7 +58,7 @@ class WebSocket:
 
 
 class WebSocketUpgrade(Response):
-    """A response that upgrades a request to a WebSocket and runs `talk` on it.
+    """A response that upgrades a request to a WebSocket and runs `handler` on it.
 
     It selects the first of `subprotocols` that the client offers.
     """
@@ -68,7 +68,7 @@ class WebSocketUpgrade(Response):
         self._handler, self._subprotocols = handler, subprotocols
 
     async def run(self, web_request: web.BaseRequest) -> web.StreamResponse:
-        """Complete the handshake and run `talk` until either side closes.
+        """Complete the handshake and run `handler` until either side closes.
 
         An invalid handshake gets a 400 response.
         """

@@ -439,7 +439,7 @@ class Link:
         *,
         immediate: bool = False,
     ) -> int:
-        """Send a call and return its number, for use with `forget`.
+        """Send a call and return its number, for use with `abandon`.
 
         If the link is down, `reply` immediately receives a LOST frame.
         """

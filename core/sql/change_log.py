@@ -38,7 +38,7 @@ def change_table(name: str, metadata: sa.MetaData) -> sa.Table:
 
 
 class ChangeLog:
-    """One process's view of a service's change log. `feed` wakes the waiters in this process."""
+    """One process's view of a service's change log. `notifier` wakes its waiters."""
 
     def __init__(self, database: Database, table: sa.Table) -> None:
         self.notifier = Notifier()

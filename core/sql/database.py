@@ -105,7 +105,7 @@ class ResourceEvent(NamedTuple):
 def record_event(db: Connection, kind: str, action: str, row: Mapping[str, Any]) -> None:
     """Record a resource event in this write transaction.
 
-    The hooks in `Database.accounting_hooks` read it with `happenings` just before commit.
+    The hooks in `Database.accounting_hooks` read it with `recorded_events` just before commit.
     """
     db.info[EVENTS].append(ResourceEvent(kind, action, row))
 

@@ -17,8 +17,8 @@ ROW_HEIGHT = 36  # Row height in pixels.
 class TopologyNode(NamedTuple):
     """Network, router or server in the diagram.
 
-    `places` maps each attached network's ID to the addresses on it. A network is attached to
-    itself.
+    `addresses_by_device` maps each attached network's ID to the addresses on it. A network is
+    attached to itself.
     """
 
     kind: str

@@ -65,7 +65,8 @@ def with_sizes(row: Row, reading: Reading) -> Reading:
 class HostResources(NamedTuple):
     """A host's readings paired with their resources.
 
-    `now` covers servers still on the host. `then` covers servers that left after the measurement.
+    `current` covers servers still on the host. `former` covers servers that left after the
+    measurement.
     """
 
     current: Sequence[tuple[MeteredResource, Reading]]

@@ -106,7 +106,7 @@ class ChangeDetector:
 
 
 class LinkWatcher:
-    """Watcher that calls `gone` with the name of each interface a namespace loses."""
+    """Watcher that calls `on_removed` with the name of each interface a namespace loses."""
 
     def __init__(self, env: Env, space: str, on_removed: Callable[[str], None]) -> None:
         self._env = env

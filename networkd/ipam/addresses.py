@@ -377,7 +377,7 @@ def first_free_cidr(prefixes: Iterable[str], allocated: Iterable[str], length: i
 def first_uncovered(nets: Iterable[str], prefixes: Iterable[str]) -> str | None:
     """Return the first network that is not contained in any prefix, or None.
 
-    The prefixes must not overlap (see `compacted`).
+    The prefixes must not overlap (see `collapse_prefixes`).
     """
     ranges = sorted(map(_range, prefixes))
     for net in nets:

@@ -34,7 +34,7 @@ class Flow(NamedTuple):
 class Translations:
     """A router's current translations, prepared for checking many connections.
 
-    `left` holds the internal addresses that have been removed from their ports.
+    `released` holds the internal addresses that have been removed from their ports.
     """
 
     def __init__(self, router: Router, released: frozenset[str] = frozenset()) -> None:

@@ -2,7 +2,7 @@
 
 Compaction re-appends each record that the index still points to. At recovery the latest copy wins:
 registers by ballot, blobs by log position. A segment is removed only when nothing points to it.
-`choose` is a pure function.
+`choose_segment` is a pure function.
 
 Compaction runs in the background, one segment at a time, at a bounded rate. A segment with a
 corrupt record is kept, and the others are still compacted.

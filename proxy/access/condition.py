@@ -281,8 +281,8 @@ OPERATORS = _operators()
 class Condition(NamedTuple):
     """One condition key with its operator and values.
 
-    `quantifier` is "", "ForAllValues" or "ForAnyValue". If `lenient`, the condition holds when the
-    key is absent.
+    `quantifier` is "", "ForAllValues" or "ForAnyValue". If `if_exists`, the condition holds when
+    the key is absent.
     """
 
     operator: str

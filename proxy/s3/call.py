@@ -177,7 +177,7 @@ class Call:
     async def read_body(
         self, *, size_max: int = DOCUMENT_BYTES_MAX, use_checksum_headers: bool = True
     ) -> bytes:
-        """Read the raw request body, checking its digests as `document` does."""
+        """Read the raw request body, checking its digests as `read_document` does."""
         payload = Payload(
             self.body,
             self.headers,

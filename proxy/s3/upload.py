@@ -149,7 +149,7 @@ def current_parts(rows: Sequence[ObjectRow]) -> dict[int, list[Part]]:
 def current_parts_with_chosen(
     chosen: Sequence[ObjectRow], rows: Sequence[ObjectRow]
 ) -> dict[int, list[Part]]:
-    """Return the same as `current`, with a completion's chosen parts placed first."""
+    """Return the same as `current_parts`, with a completion's chosen parts placed first."""
     result = current_parts(rows)
     for part in map(part_of, chosen):
         result[part.number].insert(0, part)

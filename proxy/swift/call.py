@@ -48,7 +48,7 @@ class SignedPrefix(NamedTuple):
 
 
 class Call:
-    """A parsed request. `owner` is set once the caller is verified to own the account."""
+    """A parsed request. `is_owner` is set once the caller is verified to own the account."""
 
     __slots__ = (
         "_snapshot",

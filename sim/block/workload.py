@@ -64,8 +64,8 @@ CLONE_HEAVY_STEPS = (
 class Workload:
     """Single client that operates on all volumes.
 
-    `wrong` collects the violations that it observes directly. `kinds` lists the steps with their
-    weights.
+    `violation` collects the violations that it observes directly. `kinds` lists the steps with
+    their weights.
     """
 
     def __init__(self, seed: int, kinds: Sequence[tuple[str, int]] = STEPS) -> None:

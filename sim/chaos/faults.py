@@ -25,9 +25,9 @@ APPLY_TIMEOUT_S = 900.0
 class FaultInjector(NamedTuple):
     """One injectable fault.
 
-    `begin` runs concurrently with the load and may take a while. `bounded` means that a majority
-    stays available, so errors must stop within seconds. `after` runs once the cluster is healed and
-    raises RingstackError if damage remains.
+    `inject` runs concurrently with the load and may take a while. `bounded` means that a majority
+    stays available, so errors must stop within seconds. `after_heal` runs once the cluster is
+    healed and raises RingstackError if damage remains.
     """
 
     kind: str

@@ -20,7 +20,7 @@ from sim.plane.net import ProcessNet
 class ScheduledKill(NamedTuple):
     """Scheduled kill at a process's commit with this number.
 
-    The process dies after the commit if `kept` is true, and before it otherwise.
+    The process dies after the commit if `after_commit` is true, and before it otherwise.
     """
 
     commit: int

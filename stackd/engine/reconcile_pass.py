@@ -48,7 +48,7 @@ class Superseded(Exception):
 
 
 class ReconcilePass:
-    """Base class of all reconcile passes. Subclasses implement `act`."""
+    """Base class of all reconcile passes. Subclasses implement `reconcile`."""
 
     def __init__(self, service: Service, stack: Row) -> None:
         self.service, self.stack = service, stack

@@ -64,7 +64,7 @@ class PartitionMove(NamedTuple):
 class CatchUp:
     """Catch-up of the joiners of one joint epoch.
 
-    `copied` counts records and `seen` counts ranges.
+    `copied` counts records and `ranges_seen` counts ranges.
     """
 
     _voters_only = True  # Query only devices that take part in decisions.
