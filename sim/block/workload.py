@@ -64,7 +64,7 @@ CLONE_HEAVY_STEPS = (
 class Workload:
     """Single client that operates on all volumes.
 
-    `violation` collects the violations that it observes directly. `kinds` lists the steps with
+    `violations` collects the violations that it observes directly. `kinds` lists the steps with
     their weights.
     """
 

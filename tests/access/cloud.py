@@ -1,6 +1,6 @@
 """Fixture cloud with a victim's resources and callers that must not touch them.
 
-The victim is a member of a project in a separate domain. The callers cover every way to get close:
+The victim is a member of a project in a separate domain. The unauthorized callers are:
 
 - A member of another project.
 - A manager of another domain.

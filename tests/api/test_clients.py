@@ -100,9 +100,9 @@ def test_awscli_uses_multipart_for_large_files(cloud: RunningCloud, tmp_path: Pa
 
 
 def test_s3cmd_stores_and_returns_a_tree(cloud: RunningCloud, tree: Path, tmp_path: Path) -> None:
-    """s3cmd has a separate signer and checks.
+    """s3cmd has its own request signer and integrity checks.
 
-    The test uses the part of the tree that comes from Python's library.
+    The test uses the first 400 entries of the tree.
     """
     env = cloud.env
     host = env["AWS_ENDPOINT_URL"].removeprefix("http://")

@@ -26,7 +26,7 @@ def aws(cloud: RunningCloud, *arguments: str, key: Any = None) -> Any:
 
 
 def variables(credentials: Any) -> tuple[str, ...]:
-    """Return the environment assignments for a key."""
+    """Return the `NAME=VALUE` environment assignments for an access key."""
     names = {
         "AccessKeyId": "AWS_ACCESS_KEY_ID",
         "SecretAccessKey": "AWS_SECRET_ACCESS_KEY",
@@ -170,7 +170,7 @@ def until(holds: Callable[[], bool]) -> None:
 
 
 def test_revoked_permission_takes_effect_promptly(cloud: RunningCloud, reader: Any) -> None:
-    """A permission is revoked as quickly as a deleted key."""
+    """A deleted policy stops granting access within a few seconds."""
     path = ("s3", "cp", "s3://reports/public/one", "-")
     assert aws(cloud, *path, key=reader) == "hello"
     aws(cloud, "iam", "delete-user-policy", "--user-name", "reader", "--policy-name", "one")

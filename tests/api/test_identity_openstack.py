@@ -58,7 +58,7 @@ class Client:
     def run(self, command: str, *more: str) -> tuple[int, str, str]:
         """Run a command and return its exit code, stdout and stderr.
 
-        `more` holds arguments that contain spaces.
+        `command` is split at spaces, so pass arguments that contain spaces separately.
         """
         assert self._process.stdin is not None
         assert self._process.stdout is not None
@@ -105,7 +105,7 @@ def names(rows: list[dict[str, Any]], column: str = "Name") -> set[str]:
 
 
 def test_domains_projects_and_tags(client: Client) -> None:
-    """Covers creating, nesting, tagging, updating and deleting, and rejections in use."""
+    """Covers create, nest, tag, update and delete. Deleting a resource in use is rejected."""
     domain = client.run_json("domain create day --description", "a day's domain")
     assert client.run_json("domain show day")["id"] == domain["id"]
     client.do("project create --domain day top --tag red --tag blue")

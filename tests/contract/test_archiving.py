@@ -99,7 +99,7 @@ def test_history_mode_keeps_all_versions(on_retaining: OnStore, size: int) -> No
 
 
 def test_concurrent_writers_lose_no_version(on_retaining: OnStore) -> None:
-    """A write between another's preparation and commit makes that one retry."""
+    """A writer retries if another write commits between its preparation and its commit."""
 
     async def work(store: Store) -> None:
         async def write(number: int) -> bytes | None:

@@ -61,7 +61,7 @@ def test_appends_are_read_back_in_order(on_disk) -> None:
 
 
 def test_append_now_is_all_or_nothing(on_disk) -> None:
-    """The disk may accept or decline each one, interleaved with synced appends."""
+    """The disk may accept or decline each `append_now`, interleaved with synced appends."""
 
     async def work(disk: Disk) -> None:
         file = disk.open_append("log/1")
@@ -278,7 +278,7 @@ def test_close_releases_descriptor_after_pending_reads(tmp_path: Path) -> None:
 
 
 def test_zero_preallocation_only_for_small_appends(tmp_path: Path) -> None:
-    """The zeros are invisible, serve many appends, and go away on truncate or close."""
+    """Preallocated zeros are never read, last for many appends, and end at truncate or close."""
 
     async def work() -> None:
         path, file = tmp_path / "1", RealDisk(tmp_path).open_append("1")

@@ -31,7 +31,7 @@ async def nothing() -> None:
 
 @pytest.fixture(params=["memory", "log", "blocks", "merged", "reopened", "cluster"])
 def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work], Any]:
-    """Run a coroutine with a points store and a callback that performs its upkeep."""
+    """Run a coroutine with a points store and a callback that seals, merges or reopens it."""
 
     async def on_ring(work: Work, store: Any) -> Any:
         points = RingPoints(FakeClockEnv(), store)

@@ -224,7 +224,7 @@ def test_new_versions_get_bucket_default_retention(on_store: OnStore) -> None:
 def test_manifests_and_symlinks_cannot_be_locked(on_store: OnStore) -> None:
     """Their content lives in other objects and could change despite a lock.
 
-    A locking bucket rejects new ones, and existing ones cannot get a retention or hold.
+    A bucket with Object Lock rejects new ones, and existing ones cannot get a retention or hold.
     """
 
     async def work(store: Store) -> None:

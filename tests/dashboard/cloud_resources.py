@@ -99,7 +99,7 @@ class CloudResources:
         return str(resource_id)
 
     def make(self, kind: str, wrapper: str, **attributes: Any) -> str:
-        """Create a resource, wait for its kind to settle, and return its ID."""
+        """Create a resource, wait until none of its kind is in transition, and return its ID."""
         path = LISTS[kind].removesuffix("/detail")
         created = self.api_request("POST", path, {wrapper: attributes} if wrapper else attributes)
         if kind != "image":  # An image stays queued until its data is uploaded.

@@ -1,4 +1,4 @@
-"""Fixtures for console tests: clouds, logged-in visitors and a browser."""
+"""Fixtures for console tests: clouds, logged-in clients and a browser."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ def fill(cloud: RunningCloud) -> dict[str, str]:
 
 
 def take(cloud: RunningCloud, servers: dict[str, str]) -> None:
-    """Take the screenshots, and reduce their colours to a third of the file size."""
+    """Take the screenshots and reduce them to 64 colours, for a third of the file size."""
     PICTURES.mkdir(exist_ok=True)
     with browser.started() as chromium:
         page = browser.logged_in(chromium.new_context(locale="en-GB", timezone_id="UTC"), cloud)

@@ -120,7 +120,7 @@ def test_bucket_pages_make_few_api_calls(site: ConsoleHarness, admin: ConsoleUse
 
 
 def test_bucket_names_are_global(site: ConsoleHarness, admin: ConsoleUser) -> None:
-    """The second project sees the error next to the form."""
+    """A second project that reuses a name sees the error next to the form."""
     NewBucket(site, admin, "one-of-us")
     refused = ConsoleUser(site, "demo", "demo").post("/console/buckets", name="one-of-us")
     assert "name is not available" in refused.values("//p[@role='alert']/text()")[0]
@@ -181,7 +181,7 @@ def test_deleted_objects_are_listed_in_pages_of_100(
 
 
 def test_versioned_bucket_can_be_purged(site: ConsoleHarness, admin: ConsoleUser) -> None:
-    """After confirmation, a deleted object's versions go. Objects with similar names stay."""
+    """After confirmation, a deleted object's versions are removed. Similar names are kept."""
     bucket = NewBucket(site, admin, "emptied")
     admin.post(f"{bucket.place}/versions/keep")
     for name in ("a", "a", "a b"):

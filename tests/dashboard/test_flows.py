@@ -1,7 +1,7 @@
 """Tests that each console form and its displayed command have the same effect.
 
-One twin uses the form in a browser, and the other runs the displayed command in a terminal. The
-APIs must then report the same state for both.
+Each flow runs for two sets of resources, called twins. One twin uses the form in a browser, and the
+other runs the displayed command in a terminal. The APIs must then report the same state for both.
 
 The flows depend on each other and run in order. Each twin's resources have its name, and `{volume}`
 stands for the ID of the twin's volume.
@@ -256,7 +256,7 @@ class Twin(dict[str, str]):
         super().__init__(words, name=name, mount=str(home / "mount"))
         self.things, self.home, self.name = resources, home, name
         self.said = ""  # The output of the last page or command.
-        # IDs of the keys and addresses created in this twin's turns, which have no names.
+        # IDs of this twin's access keys and floating IPs, which have no names.
         self.known: set[str] = set()
         (home / "mount").mkdir(parents=True)
 

@@ -28,7 +28,7 @@ from tests.support.virtual_time import World, run
 def api_request(
     visitor: ConsoleClient, method: str, path: str, body: Any = b"", **more: str
 ) -> Any:
-    """Send an API request with a visitor's token and return the JSON body."""
+    """Send an API request with a console session's token and return the JSON body."""
     kind = "application/octet-stream" if isinstance(body, bytes) else "application/json"
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     headers = {
@@ -136,7 +136,7 @@ def test_volume_list_does_not_repeat_all_servers() -> None:
 
 
 def test_login_tickets_are_limited_per_user() -> None:
-    """Creating many tickets evicts only that user's. Used and expired tickets are invalid."""
+    """A user's new tickets evict only that user's tickets. Used and expired ones are invalid."""
 
     async def work(world: World) -> None:
         env = world.env()

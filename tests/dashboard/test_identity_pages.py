@@ -319,9 +319,9 @@ def test_members_cannot_see_providers(site: ConsoleHarness, admin: ConsoleUser) 
 def test_stale_page_is_rejected_after_another_login(
     site: ConsoleHarness, admin: ConsoleUser
 ) -> None:
-    """This needs no script.
+    """The check works without JavaScript.
 
-    Uploads send the same mark, so they cannot continue as the next user.
+    Uploads send the same `shown_in` value as forms, so they cannot continue as the next user.
     """
     password, tabs = add_colleague(admin, "next"), ConsoleUser(site)
     page = tabs.get("/console/keys")

@@ -64,7 +64,7 @@ def test_referer_is_checked_when_origin_is_missing(
 
 
 def test_login_returns_to_the_form_page(cloud: RunningCloud) -> None:
-    """A page that was itself a form response is not returned to. Logout needs no login."""
+    """If that page was a form response, login leads to the overview. Logout needs no login."""
     late = ConsoleClient(cloud)
     for before, following in (("stacks/new", "stacks/new"), ("credentials", "overview")):
         headers = {"Origin": late.site, "Referer": f"{late.site}/console/{before}"}
@@ -117,7 +117,7 @@ def test_upload_works_without_web_storage(page: Any, tmp_path: Path, absent: str
 def test_unreachable_object_store_is_reported(
     page: Any, cloud: RunningCloud, tmp_path: Path
 ) -> None:
-    """Firefox needs a self-signed certificate accepted per port. A deleted file differs."""
+    """Firefox accepts a self-signed certificate per port. A deleted file gets another message."""
     objects = cloud.env["AWS_ENDPOINT_URL"]
     create_bucket(page, "unreached")
     for name in ("gone", "late"):

@@ -353,7 +353,7 @@ def test_commands_treat_object_names_literally(
 
 
 def test_commands_use_the_domain_of_their_page(admin: ConsoleClient, cloud: RunningCloud) -> None:
-    """As with the form, because another domain's manager can create the same names."""
+    """Commands specify the domain, because another domain's manager can create the same names."""
     cloud.run("openstack", "domain", "create", "abroad")
     for domain in ("abroad", "default"):
         cloud.run("openstack", "group", "create", "--domain", domain, "staff")
@@ -367,7 +367,7 @@ def test_commands_use_the_domain_of_their_page(admin: ConsoleClient, cloud: Runn
 
 
 def test_displayed_set_mapping_command_works(admin: ConsoleClient, cloud: RunningCloud) -> None:
-    """The displayed command must succeed, unlike the client's equivalent command."""
+    """The page shows a working alternative, because the client's own command fails."""
     admin.post("/console/providers", name="firm", issuer="https://firm.test", claim="email")
     admin.post("/console/mappings", name="later")
     command = admin.get("/console/provider/firm").values("//pre[@class='c3']/text()")[0]

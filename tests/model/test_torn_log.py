@@ -1,6 +1,7 @@
 """Log recovery after truncation and corruption.
 
-Recovery must distinguish a torn tail from damage, and must never guess.
+Recovery must distinguish a torn tail from damage, and must never guess. A device that may have lost
+an acknowledged register is "in doubt" (`state.doubt`) and joins no quorum.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ def register(number: int, version: int = 1) -> tuple[bytes, StoredRegister]:
 
 
 class Built:
-    """A device's files after several write groups, with the expected state of each."""
+    """A device's files after several write groups, with the expected state after each group."""
 
     def __init__(
         self,
@@ -182,9 +183,9 @@ FIRST = [
 
 @pytest.mark.parametrize("sealed", [True, False])
 def test_bad_byte_in_synced_body_affects_only_its_record(sealed: bool) -> None:
-    """A hit register is marked as damaged and keeps its ballot.
+    """A corrupted register is marked as damaged and keeps its ballot.
 
-    A hit blob fails verification. All other records are intact.
+    A corrupted blob fails verification. All other records are intact.
     """
     built = Built(FIRST, LAST, [("register", register(9))], roll_after=0 if sealed else -1)
     data = bytes(built.platter.files[SEGMENT])

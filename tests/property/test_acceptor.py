@@ -21,8 +21,8 @@ ballots = st.builds(
 class AcceptorRules(RuleBasedStateMachine):
     """State machine that drives an acceptor as a device does, with random restarts.
 
-    `promised` holds the highest ballot ever granted for each key. These promises must hold although
-    the acceptor loses them at each restart.
+    `promised` records the highest ballot ever granted for each key. The acceptor must honour these
+    promises although it loses them at each restart.
     """
 
     def __init__(self) -> None:

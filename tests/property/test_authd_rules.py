@@ -58,7 +58,7 @@ def test_redelegated_trust_never_exceeds_its_parent(
 def test_strict_limit_checks_agree_for_project_and_domain(
     limit: int, bound: int, others: list[int]
 ) -> None:
-    """A limit pair is rejected by the project check exactly if the domain check does."""
+    """The project check and the domain check reject exactly the same pairs of limits."""
 
     def refused(check: Any, *arguments: Any) -> bool:
         try:

@@ -42,7 +42,7 @@ def history(moves: list[tuple[int, int]]) -> tuple[list[bytes], list[Envelope]]:
 
 @given(steps)
 def test_envelope_never_denies_an_applied_request(moves: list[tuple[int, int]]) -> None:
-    """`knows` returns True while the lineage has the request and None after that."""
+    """`was_applied` returns True while the lineage has the request and None after that."""
     ids, envelopes = history(moves)
     for position, envelope in enumerate(envelopes):
         assert was_applied(envelope, ids[position]) is True

@@ -1,4 +1,4 @@
-"""Hosts can realize every configuration that the Networking API accepts."""
+"""Hosts can apply every configuration that the Networking API accepts."""
 
 from __future__ import annotations
 

@@ -27,8 +27,8 @@ INCOMING = st.lists(st.tuples(st.integers(0, 30), st.integers(0, 9)), max_size=6
 )
 STEP = st.one_of(
     st.tuples(st.just("write"), st.dictionaries(METRIC, INCOMING, max_size=3)),
-    st.tuples(st.just("forget"), st.lists(METRIC, max_size=2)),
-    st.tuples(st.sampled_from(["seal", "seal", "merge", "tidy", "wait", "restart"]), st.none()),
+    st.tuples(st.just("delete"), st.lists(METRIC, max_size=2)),
+    st.tuples(st.sampled_from(["seal", "seal", "merge", "clean_up", "wait", "restart"]), st.none()),
 )
 
 
@@ -50,7 +50,7 @@ def test_two_processes_and_the_model_agree(history: list[tuple[int, tuple[str, A
         for process_index, (step, argument) in history:
             points = processes[process_index]
             match step:
-                case "write" | "forget":
+                case "write" | "delete":
                     await getattr(points, step)(argument)
                     await getattr(model, step)(argument)
                 case "wait":

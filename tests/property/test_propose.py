@@ -94,7 +94,7 @@ def test_complete_body_belongs_to_chosen_ballot(round_) -> None:
 
 @given(rounds())
 def test_rejection_is_never_counted_as_grant(round_) -> None:
-    """`blocked` reports the highest blocking ballot and the lost and full replicas."""
+    """`summarize_failure` reports the highest blocking ballot and the lost and full replicas."""
     count, replies, _, yes = round_
     blockers = propose.summarize_failure(replies, count)
     refused = [f for f in replies.values() if f.status == wire.REFUSED]

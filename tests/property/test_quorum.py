@@ -24,7 +24,7 @@ def shapes(draw: st.DrawFn) -> tuple[int, int, int]:
 def test_write_state_is_correct_for_any_event_order(
     shape: tuple[int, int, int], data: st.DataObject
 ) -> None:
-    """`done` requires enough distinct durable pieces, and `hopeless` is final."""
+    """`done` requires enough distinct durable pieces, and `cannot_succeed` is final."""
     width, needed, spare = shape
     primaries = tuple(f"p{n}" for n in range(width))
     write = BlobWrite(primaries, iter([f"h{n}" for n in range(spare)]), needed)

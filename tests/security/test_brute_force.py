@@ -81,7 +81,7 @@ def test_passcode_alone_does_not_authenticate(site: IdentityHarness) -> None:
 
 @pytest.mark.parametrize("way", ["receipt", "together"])
 def test_second_factor_attempts_are_limited(site: IdentityHarness, way: str) -> None:
-    """After five wrong codes, even the right one must wait, with or without receipts."""
+    """Five wrong codes block even a valid code for a time, with or without receipts."""
     user = Careful(site)
 
     def enter(code: str) -> int:

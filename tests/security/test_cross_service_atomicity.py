@@ -44,7 +44,7 @@ def everything(site: ComputeHarness) -> Any:
 def test_failed_action_leaves_no_resources_behind(
     site: ComputeHarness, path: str, body: dict[str, Any]
 ) -> None:
-    """The action's row cannot be written, so no volume, port or image may change."""
+    """The action's job cannot be inserted, so no volume, port or image may change."""
     server = site.boot()["id"]
     resource_ids = {"VOLUME": site.volumes.add(name="mine").id, "PORT": site.networks.add().id}
     body = {

@@ -126,7 +126,7 @@ def row_of(site: ComputeHarness) -> Row:
 
 
 def test_worst_case_name_pattern_is_fast() -> None:
-    """500 worst-case matches now take less time than two used to take."""
+    """500 worst-case matches take under a second; too many character classes are rejected."""
     pattern = Pattern(WORST)
     began = time.process_time()
     assert not any(pattern.search(LONG) for _ in range(500))

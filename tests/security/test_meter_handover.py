@@ -1,4 +1,4 @@
-"""After a resource changes project, each project sees only its own period."""
+"""After a resource changes project, each project sees only its period of ownership."""
 
 from __future__ import annotations
 

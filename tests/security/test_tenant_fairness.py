@@ -121,7 +121,7 @@ def test_decompression_bomb_yields_to_other_tasks() -> None:
 
 
 def test_long_work_is_shared_fairly_between_projects() -> None:
-    """Fifty searches of one project delay another project by one slice per slice."""
+    """Projects take turns, so one project's fifty searches do not starve another's search."""
     slices = Counter[str]()
 
     async def search(project: str, count: int) -> None:

@@ -1,4 +1,7 @@
-"""A device that has lost data must not vote until it has relearned everything."""
+"""A device that has lost data must not vote until it has relearned everything.
+
+Until then the device is *in doubt*; see "Devices in doubt" in docs/internals/repair.md.
+"""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ FAILED_ONCE = [
     ],
 )
 def test_invariants_hold_under_faults(first: int) -> None:
-    """Run the linear, durable, whole, listing, deleted, converged and alive checks per seed."""
+    """Each seed must pass all of the simulator's checks; see `sim/run.py`."""
     for seed in range(first, first + CHUNK):
         outcome = run_seed(seed)
         assert not outcome.problem, f"seed {seed}: {outcome.problem}"

@@ -1,6 +1,6 @@
 """Checks that pure modules are pure and that side effects go through `core.env`.
 
-A module is pure if the first line of its docstring ends with the purity marker. It must not await,
+A module is pure if the first line of its docstring ends with "Pure." It must not await,
 read a clock, use randomness or open anything. Except for the modules listed here, clocks,
 randomness, threads and processes are used only through `core.env`.
 """

@@ -21,7 +21,7 @@ OPEN = {
 
 
 def test_every_route_has_a_defined_policy_rule(site: IdentityHarness) -> None:
-    """Public routes must be listed explicitly in OPEN."""
+    """Public routes must be listed explicitly in `OPEN`."""
     rule_names = {rule.name for rule in RULES}
     for route in site.app.table.routes:
         if route.rule == PUBLIC:

@@ -44,7 +44,7 @@ def test_errors_are_counted_by_reason_not_as_operations():
 
 
 def test_a_dead_server_ends_the_run():
-    """Each connection stops after FAILURES_IN_A_ROW_MAX consecutive failures."""
+    """Each connection stops after `CONSECUTIVE_FAILURES_MAX` consecutive failures."""
 
     async def action(number):
         raise Failed("NoConnection")

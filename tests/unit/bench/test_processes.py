@@ -27,7 +27,7 @@ def test_parse_stat_handles_any_process_name(name, parent, ticks):
 
 
 def test_process_tree_includes_descendants():
-    """A child's CPU time includes its reaped grandchild, but its tree has no parent."""
+    """A child's CPU time includes its own reaped child, and its tree excludes its parent."""
     script = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {BUSY!r}])\n"
     script += "print('done', flush=True); sys.stdin.read()"
     child = subprocess.Popen(

@@ -13,7 +13,7 @@ OPEN = {("GET", "/"), ("GET", "/v3")}
 
 
 def test_every_route_has_a_defined_policy_rule(site: BlockStorageHarness) -> None:
-    """Public routes must be listed explicitly in OPEN."""
+    """Public routes must be listed explicitly in `OPEN`."""
     rule_names = {rule.name for rule in RULES}
     for route in site.app.table.routes:
         if route.rule == PUBLIC:

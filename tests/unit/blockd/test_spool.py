@@ -190,7 +190,7 @@ def test_only_writes_acknowledged_before_durable_are_spooled(tmp_path: Path) -> 
                 0, name.encode(), lambda durable: answers.append((name, durable))
             )
             assert outcome == WriteAcceptance.DEFERRED
-            return attached.told
+            return attached.acknowledge
 
         take("a")(True)
         assert recorded(tmp_path) == []
@@ -235,7 +235,7 @@ def test_full_spool_delays_acknowledgement_until_durable(tmp_path: Path) -> None
         answers: list[bool] = []
         disk.try_write(0, b"old", answers.append)
         disk.try_write(0, b"new", answers.append)
-        durable, spool.room = attached.told, 1
+        durable, spool.room = attached.acknowledge, 1
         assert not spool.write_queued()
         assert recorded(tmp_path) == [b"old"]
         durable(True)

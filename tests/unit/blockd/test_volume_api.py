@@ -39,7 +39,7 @@ class Api:
         self.remote = VolumeAPI(site.service)
 
     def context(self, caller: str) -> RequestContext:
-        """Return a context for a project member, or for Compute if `service`.
+        """Return a project member's context, or Compute's if `caller` is "service".
 
         The context's policy is not block storage's.
         """

@@ -9,7 +9,7 @@ from volume.memory import MemoryDisk
 class WriteThroughDisk(MemoryDisk):
     """Disk that accepts writes and lets the test trigger their acknowledgement."""
 
-    told: WriteCallback
+    acknowledge: WriteCallback
 
     def try_write(
         self, offset: int, data: bytes | memoryview, acknowledge: WriteCallback

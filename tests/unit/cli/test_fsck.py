@@ -205,7 +205,7 @@ def test_orphans_are_reported_only_after_two_sweeps(tmp_path: Path) -> None:
 
 
 def stored(data: Path, *, clean: bool = True) -> Installation:
-    """Return a stopped cloud that contains data."""
+    """Create a stopped cloud that contains data."""
     installation = install_cloud(data, "4")
 
     async def use() -> None:

@@ -51,7 +51,7 @@ def program(directory: Path, name: str, text: str) -> Iterator[Daemon]:
 
 
 def test_slow_daemon_can_report_ready_after_start_timeout(tmp_path: Path) -> None:
-    """On an overloaded machine it would otherwise die at that point, in a loop."""
+    """Otherwise, on an overloaded machine, it would crash whenever it reports ready."""
     text = (
         "import os, sys\n"
         f"open({str(tmp_path / 'go')!r}).read()\n"

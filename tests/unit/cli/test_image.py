@@ -111,7 +111,7 @@ def test_local_files_and_urls_are_located(mirror: WebServer, tmp_path: Path) -> 
 
 
 def test_unsafe_image_files_are_not_uploaded(tmp_path: Path) -> None:
-    """The CLI applies the same screening as the image service."""
+    """The CLI applies the same format check as the image service."""
     path = tmp_path / "bad.qcow2"
     path.write_bytes(made.qcow2(backing=b"/etc/passwd"))
     with pytest.raises(Refused, match="backing file"):

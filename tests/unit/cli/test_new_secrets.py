@@ -7,7 +7,7 @@ from core.auth.random_secret import random_secret
 
 
 def test_no_secret_starts_with_a_dash() -> None:
-    """By chance, one in 64 would, and would then be parsed as a command option."""
+    """One random secret in 64 starts with a dash and would be parsed as an option."""
     samples = [new_secrets() for _ in range(2000)]
     firsts = {
         word[0] for sample in samples for word in (sample.key, sample.demo_key, sample.secret_key)

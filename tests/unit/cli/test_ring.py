@@ -135,7 +135,7 @@ def test_a_change_is_paused_throttled_and_aborted(operator: Operator) -> None:
 
     Abort sets the old devices as the goal.
     """
-    assert "no change" in operator.fails("abort")
+    assert "no ring change" in operator.fails("abort")
     operator.add(4)
     (operator.data / "disks" / "2" / "log").mkdir(parents=True)
     (operator.data / "disks" / "2" / "log" / "000001.seg").write_bytes(b"x")
@@ -163,7 +163,7 @@ def _with_data(operator: Operator) -> RingStore:
 
 
 def _go_on(store: RingStore) -> Epoch:
-    """Publish the next joint and stable epochs as the conductor would, mid-move."""
+    """Publish the next joint and stable epochs as a running ring change would."""
     goal, current = store.goal(), store.current()
     assert goal is not None
     assert current is not None

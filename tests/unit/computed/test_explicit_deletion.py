@@ -1,4 +1,4 @@
-"""Tests that hosts delete only on explicit orders, regardless of the database."""
+"""Tests that hosts delete a guest or disk only when the API explicitly requests it."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_database_restore_removes_nothing_from_guests(small: ComputeHarness) -> 
 
 
 def test_servers_stop_and_start_after_a_database_restore(small: ComputeHarness) -> None:
-    """The hosts have already executed orders with higher numbers than the backup has."""
+    """The hosts have already executed commands with higher IDs than those in the backup."""
     name = small.boot()["id"]
     machines = small.fakes[small.show(name)["OS-EXT-SRV-ATTR:host"]].machines
     copy = copied(small)
@@ -89,7 +89,7 @@ def test_servers_stop_and_start_after_a_database_restore(small: ComputeHarness) 
 def test_returning_host_receives_pending_deletions(small: ComputeHarness) -> None:
     """The server is deleted while its host is offline.
 
-    The order waits for the host and is removed once executed.
+    The deletion stays pending until the host returns, and is removed once executed.
     """
     name = small.boot()["id"]
     host = small.show(name)["OS-EXT-SRV-ATTR:host"]
@@ -107,7 +107,7 @@ def test_returning_host_receives_pending_deletions(small: ComputeHarness) -> Non
             return await sent_state.load_for_host(db, host)
 
     assert list(small.run(remembered())) == [name]
-    small.begin()  # Start other work, so that `settle` has something to wait for.
+    small.begin()  # Start other work, so that `run_until_idle` has a job to wait for.
     small.run_until_idle()
     assert name not in machines
     small.begin()

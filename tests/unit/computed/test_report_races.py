@@ -296,7 +296,7 @@ def test_export_opened_after_server_deletion_is_closed(small: ComputeHarness) ->
 
 
 def test_concurrent_power_orders_are_both_kept(small: ComputeHarness) -> None:
-    """A disk resize is ordered just as a job requests a start; the guest gets both."""
+    """A disk resize is queued just as a job requests a start; the guest gets both."""
     name = small.boot()["id"]
     plain = small.database.write
 

@@ -1,6 +1,6 @@
 """Tests of checksummed files.
 
-One flipped bit is corrected, more are an error, and files without a checksum cost nothing extra.
+One flipped bit is corrected, more are an error, and files without a checksum are read unchanged.
 """
 
 from __future__ import annotations

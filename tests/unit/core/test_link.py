@@ -215,7 +215,7 @@ def test_congested_link_fails_calls_instead_of_queueing() -> None:
 
 
 def test_cancelled_call_leaves_no_pending_entry() -> None:
-    """Rounds that end early cancel their calls."""
+    """CASPaxos rounds that end early cancel their remaining calls."""
 
     async def work(world: World) -> None:
         await serve(world, lambda *_: None)

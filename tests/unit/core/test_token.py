@@ -103,7 +103,7 @@ def test_token_types_and_keys_are_not_interchangeable():
 
 
 def test_typical_token_fits_easily_in_a_header():
-    """A member's token has about 250 characters, and an administrator's has fewer than 400."""
+    """Even an administrator's token, with five roles, has fewer than 330 characters."""
     roles = ("ResellerAdmin", "admin", "manager", "member", "reader")
     identity = Identity(
         user_id="a" * 32,

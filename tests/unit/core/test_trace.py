@@ -24,7 +24,7 @@ SILENT = 9
 
 
 def answer_later(connection: ServerConnection, call: Frame) -> None:
-    """Reply after `operation` times SLOW_S seconds, or never for the SILENT operation."""
+    """Reply after `operation` times SLOW_S seconds, or never for `SILENT`."""
     if call.operation != SILENT:
         loop = asyncio.get_running_loop()
         loop.call_later(call.operation * SLOW_S, connection.reply, call, 0)

@@ -362,7 +362,7 @@ def test_upload_is_rolled_back_after_a_process_crash(site: ImageHarness, where: 
 
 
 def test_another_machine_waits_for_the_lease_to_end(site: ImageHarness) -> None:
-    """Work of a process on another machine is left alone until its lease expires."""
+    """An upload on another machine is not rolled back until its lease expires."""
     image = site.image()["id"]
     site.start_stalled_upload(image, b"half")
     site.start("node-2")

@@ -28,7 +28,7 @@ DAY_S = 86_400
 
 
 class Site:
-    """An in-memory store and the point store processes that use it."""
+    """An in-memory object store and the `RingPoints` instances that use it."""
 
     def __init__(self) -> None:
         self.env = FakeClockEnv()

@@ -26,7 +26,7 @@ METRICS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(6)
 
 
 class Died(BaseException):
-    """Simulated process death, which no product code may catch."""
+    """Simulated process death, which production code must not catch."""
 
 
 class FaultyStore:

@@ -32,7 +32,7 @@ def look(site: NetworkHarness, host: str) -> HostSnapshot:
 
 
 def concerned(site: NetworkHarness, before: HostSnapshot) -> bool:
-    """Return whether a host with this snapshot must read its desired state again."""
+    """Return whether a host with this snapshot must reload its desired state."""
     return bool(site.run(site.service.changes.has_changed(before.number, before.resource_ids)))
 
 

@@ -1,4 +1,4 @@
-"""Tests that a network agent removes resources only on an explicit order.
+"""Tests that a network agent removes resources only when explicitly instructed to.
 
 A resource that is merely missing from the database stays on the host.
 """
@@ -152,7 +152,7 @@ def ids(resource_ids: Iterable[str] | None) -> list[str]:
 def test_removal_order_repeats_until_host_has_applied_it(
     site: NetworkHarness, tmp_path: Path
 ) -> None:
-    """A host that was offline still receives orders for deleted and moved ports."""
+    """A host that was offline still receives the removals of deleted and moved ports."""
     agent, other = Agent(site, tmp_path), Agent(site, tmp_path, "node2")
     site.host("node1")
     site.host("node2")

@@ -273,7 +273,7 @@ def test_port_forwarding_lifecycle(site: NetworkHarness) -> None:
 
 
 def test_port_forwardings_pin_the_floating_ip_to_its_router(site: NetworkHarness) -> None:
-    """The router survives both a forwarding behind another router and a no-op disassociation."""
+    """Neither a forwarding behind another router nor a no-op disassociation changes it."""
     outside, router, _, port = inside(site)
     far_net, far_subnet = site.network("10.5.0.0/24")
     site.router(far_subnet, outside=outside)

@@ -13,7 +13,7 @@ OPEN = {("GET", "/")}  # Discovery needs no token.
 
 
 def test_every_route_has_a_defined_policy_rule(strict: NetworkHarness) -> None:
-    """Public routes must be listed explicitly in OPEN."""
+    """Public routes must be listed explicitly in `OPEN`."""
     rule_names = {rule.name for rule in RULES}
     for route in strict.app.table.routes:
         if route.rule == PUBLIC:

@@ -16,7 +16,7 @@ from networkd.plan.plan import MACHINE
 
 
 def test_failed_poll_does_not_stop_the_agent() -> None:
-    """Here no file descriptor is left for a kernel query.
+    """The kernel query fails because no file descriptor is left.
 
     The failure must not silently end the agent's work.
     """

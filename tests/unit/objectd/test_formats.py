@@ -1,6 +1,6 @@
 """Golden tests for the on-disk and wire formats.
 
-A change here is a format change, and requires an update to docs/formats.
+A change here is a format change, and requires an update to docs/reference/formats.
 """
 
 from __future__ import annotations

@@ -467,7 +467,7 @@ def test_killed_device_is_not_mistaken_for_an_older_copy(tmp_path: Path) -> None
 def test_full_disk_does_not_put_its_device_in_doubt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An opening that the device cannot record is not counted by the marker either."""
+    """If the device cannot record that it was opened, the marker does not count it either."""
 
     def full(path: Path, data: bytes) -> None:
         raise OSError(errno.ENOSPC, "no space left on device")

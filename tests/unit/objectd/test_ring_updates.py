@@ -68,7 +68,7 @@ class Machine:
         return Device(env or self.world.env(), SimDisk(platter), MemoryIndex(), identity)
 
     async def accept(self, device: Device, range_id: bytes) -> None:
-        """Store a chosen record that stands for data from an earlier time."""
+        """Store a chosen record that represents data from before the device joined."""
         digest = wire.digest_of(b"")
         head = wire.Accept(
             range_id, b"n", pack_ballot(0, 9, 1), wire.TOMBSTONE, 0, 0, digest, 0, 0, chosen=True

@@ -27,7 +27,7 @@ from tests.unit.objectd.test_server import on_node
 
 @pytest.mark.parametrize("power_loss", [True, False])
 def test_lost_segment_puts_the_device_in_doubt(power_loss: bool) -> None:
-    """Without an index, only the list reveals the loss. With one, its rows dangle."""
+    """Without an index, only the segment list reveals the loss. An index has dangling rows."""
 
     async def work(node: Node) -> None:
         assert (await node.accept(b"first", ballot(5), body_parts(1))).status == wire.OK

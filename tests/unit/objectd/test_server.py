@@ -146,7 +146,7 @@ def test_promise_at_a_later_stage_survives_a_restart() -> None:
 
 
 def test_fence_applies_as_soon_as_it_arrives() -> None:
-    """A later accept is rejected before the fence is durable, or a listing could miss it."""
+    """A later accept is rejected even before the fence is durable, or listings could miss it."""
 
     async def work(node: Node) -> None:
         fence, before, after = await asyncio.gather(

@@ -24,9 +24,9 @@ async def write(file: File) -> None:
 def test_slow_sync_delays_only_its_own_device(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Small writes to the other disk keep their pace.
+    """Small writes to the other disk stay fast.
 
-    On a lone disk, they would be synced on the event loop.
+    With only one disk, they would be synced on the event loop.
     """
     stalled = False
 

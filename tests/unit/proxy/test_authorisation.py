@@ -65,7 +65,7 @@ PUBLIC = {"swift:read": ".r:*,.rlistings"}
 BLOCK = {"s3:public-access-block": "0101"}
 READ_ACL = {"s3:acl": "READ=AllUsers"}
 ALL = "get list put delete"
-# Container attributes, and the operations that each of PEOPLE may perform.
+# Container attributes, and the operations that each of `PEOPLE` may perform.
 TABLE = {
     "no grant": ({}, ALL, "", "", ""),
     "a list by names": ({"swift:read": "partner:sam"}, ALL, "get list", "", ""),

@@ -1,4 +1,4 @@
-"""Tests for the permission that each S3 operation needs on another's resources.
+"""Tests for the permission that each S3 operation needs on another account's resources.
 
 The table was written by hand from Amazon's "Required permissions for Amazon S3 API operations" and
 "Access control list overview".
@@ -83,8 +83,8 @@ ListParts ListMultipartUploadParts -
 AbortMultipartUpload AbortMultipartUpload -
 """
 ROWS = [line.split() for line in TABLE.strip().splitlines()]
-# OF_ACCOUNT operations return 405 for other accounts, regardless of policy. OTHERS address no other
-# account's resource, or are authorized from their body.
+# `OF_ACCOUNT` operations return 405 for other accounts, regardless of policy.
+# `OTHERS` operations address no other account's resource, or are authorized from their body.
 OF_ACCOUNT = {"GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy"}
 OTHERS = {"ListBuckets", "CreateBucket", "DeleteObjects", "PostObject", "UpdateObjectEncryption"}
 NEW = {
@@ -127,7 +127,7 @@ def by_list(permission: str) -> dict[str, str]:
 
 
 def test_table_covers_every_implemented_operation() -> None:
-    """The operations in OF_ACCOUNT and OTHERS are excluded."""
+    """The operations in `OF_ACCOUNT` and `OTHERS` are excluded."""
     built = {name for name, entry in OPERATIONS.items() if entry.built}
     assert {row[0] for row in ROWS} == built - OF_ACCOUNT - OTHERS
 

@@ -141,7 +141,7 @@ class Failing(StaticAuthenticator):
 
 @pytest.mark.parametrize("fault", [ZeroDivisionError(), Corrupt("BadRecord"), Bug("Odd")])
 def test_internal_error_returns_500_and_is_logged(caplog, capfdbinary, fault) -> None:
-    """Previously the connection was closed, with no access log entry or metric."""
+    """The client gets a response, and the log gets a traceback and an access entry."""
     env, metrics, access = RealEnv(), Metrics(), AccessLog()
     gate = Failing(env, RootCredentials("A", "S", "u", "k", "AUTH_a", b"k" * 32))
     gate.fault = fault

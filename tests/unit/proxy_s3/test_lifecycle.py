@@ -208,7 +208,7 @@ def test_rule_is_stored_in_compact_json() -> None:
 
 
 def noted(site, bucket: str) -> str:
-    """Return the account in a bucket's lifecycle note, or "" if it has no note."""
+    """Return the account in a bucket's lifecycle registration, or "" if there is none."""
     page = site.run(site.store.list_objects(ACCOUNT, CONTAINER, ListQuery()))
     entries = [row.name.partition("/") for row in page.rows]
     return next((account for account, _, name in entries if name == bucket), "")

@@ -68,7 +68,7 @@ def test_container_fenced_by_a_dead_deleter_is_still_counted() -> None:
 def test_purge_note_of_a_later_deletion_is_preserved() -> None:
     """The first deleter died early.
 
-    While its note is checked, another deletes the container and dies too.
+    While its purge intent is checked, a second deleter removes the container and dies too.
     """
 
     async def work(cloud: Cloud) -> None:

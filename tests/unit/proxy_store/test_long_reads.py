@@ -24,7 +24,7 @@ def piece_count(cloud: Cloud) -> int:
 
 
 async def notes(cloud: Cloud) -> int:
-    """Count the records that announce active readers."""
+    """Count the reader leases."""
     page = await cloud.store._ranges.page(LEASE_RANGE, 0, ListQuery(limit=100), Summary)
     return len(page.rows)
 
@@ -42,7 +42,7 @@ async def read_slowly(cloud: Cloud, proxy: int, pause_s: float) -> bytes:
 def test_replaced_body_survives_while_it_is_being_read() -> None:
     """Another proxy reads for many reap delays.
 
-    Afterwards the body and the reader note are deleted.
+    Afterwards the body and the reader lease are deleted.
     """
 
     async def work(cloud: Cloud) -> None:
@@ -116,7 +116,7 @@ def test_flushed_deletes_wait_for_readers_individually() -> None:
 
 
 def test_dead_reader_does_not_retain_a_body() -> None:
-    """Its reader note stops being refreshed."""
+    """Its reader lease is no longer renewed."""
 
     async def work(cloud: Cloud) -> None:
         await cloud.put("o", BODY)

@@ -266,7 +266,7 @@ def test_locked_version_is_never_treated_as_expired(
 
 
 def test_removing_one_of_50000_versions_is_fast() -> None:
-    """It blocks the whole proxy. It takes about 0.5 s of CPU, or 30 s if copying were quadratic."""
+    """Removal blocks the proxy for about 0.5 s of CPU, or 30 s if copying were quadratic."""
     version = ObjectRecord(1, 1, "e" * 32, "", {}, (), 0)
     record = versions.combine([version] * 50_000)
     assert record is not None

@@ -1,4 +1,4 @@
-"""Tests of stripes lent through shared memory.
+"""Tests of stripes passed to local replicas through shared memory.
 
 Every replica gets the full data, and memory is not reused while it may be read.
 """
@@ -46,7 +46,7 @@ async def stored_and_read(local: LocalCluster) -> bool:
 
 
 def test_replicas_read_stripes_from_shared_memory_if_possible(tmp_path: Path) -> None:
-    """A replica that cannot reports this once and then receives the bytes over the socket."""
+    """A replica that cannot open the memory reports this once and then uses the socket."""
 
     async def work(env: RealEnv, root: Path) -> tuple[set[str], int]:
         root.mkdir()

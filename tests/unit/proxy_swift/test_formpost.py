@@ -82,7 +82,7 @@ def test_redirect_includes_status(box):
 
 
 def test_unsigned_form_is_not_metered(box, site):
-    """An unsigned form gets a redirect like a stored one, but no account is metered for it."""
+    """An unsigned form is redirected like a valid upload, but no account is metered for it."""
     body = b'--b\r\nContent-Disposition: form-data; name="redirect"\r\n\r\nhttp://x/\r\n--b--\r\n'
     request = Request(
         "POST", box.at("c"), "", {b"content-type": b"multipart/form-data; boundary=b"}

@@ -149,7 +149,7 @@ def test_older_versions_require_a_policy_grant(box, rule, bob):
 
 
 def test_public_access_block_rejects_public_acls(box, site):
-    """New public ACLs are rejected; existing ones apply until the block also ignores them."""
+    """With BlockPublicAcls set, a new ACL is accepted only if it is not public."""
     change = {"s3:public-access-block": "1000"}
     site.run(site.store.update_container(box.account, "c", change))
     for header in (".r:*", "*:*", "AUTH_bob,.r:example.com"):

@@ -100,7 +100,7 @@ def test_part_of_s3_multipart_object_can_be_copied(box, site):
     [(tarfile.GNUTYPE_SPARSE, {}), (tarfile.REGTYPE, {"GNU.sparse.major": "1"})],
 )
 def test_archive_extraction_rejects_sparse_files(box, kind, pax):
-    """`tar --sparse` stores a map of the holes followed by the remaining data."""
+    """`tar --sparse` stores a map of the holes before the data, which would corrupt the object."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as tar:
         info = tarfile.TarInfo("disk")

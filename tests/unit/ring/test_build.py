@@ -34,7 +34,7 @@ def test_width_needs_as_many_devices() -> None:
 
 
 def test_returned_lost_devices_do_not_count_towards_width() -> None:
-    """Returned devices must first be emptied onto others, as the error explains."""
+    """A lost device that returns must first be emptied onto other devices, as the error says."""
     draft = rings.draft(rings.devices(1, 3, 1))
     epoch = build(draft, None).epoch
     alone = epoch.with_lost_devices({device.id for device in draft.devices[1:]})

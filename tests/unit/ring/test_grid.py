@@ -22,7 +22,7 @@ def table(*rows: tuple[int, ...]) -> np.ndarray:
 
 
 def test_violation_counts_excess_and_lack_over_all_levels() -> None:
-    """A repeated zone counts 2, one excess and one lack. A repeated device adds 2 more."""
+    """A repeated zone counts 2: one surplus and one deficit. A repeated device adds 2 more."""
     grid = grid_of_two_zones()
     assert grid.violation(table((0, 2), (0, 1), (0, 0))).tolist() == [0, 2, 4]
 

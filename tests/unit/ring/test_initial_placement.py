@@ -31,7 +31,7 @@ def test_dealt_table_meets_every_total_and_bound(width: int, shape: tuple[int, i
 def test_a_device_shares_partitions_with_nearly_all_others() -> None:
     """A lost device must be rebuilt from many peers.
 
-    Plain dealing would give it only two or three.
+    Round-robin placement would give it only two or three.
     """
     table = initial_table(grid_for(rings.devices(1, 40, 1), 3, 1024), 1024, 3, SeededRandom(5))
     for device_index in range(40):

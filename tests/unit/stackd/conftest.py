@@ -1,4 +1,4 @@
-"""Shared harness for all stack tests, which is cleared after each test."""
+"""Fixtures for stack tests. All tests share one harness, which is cleared after each test."""
 
 from __future__ import annotations
 

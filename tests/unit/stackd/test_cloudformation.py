@@ -357,14 +357,14 @@ Outputs: {Got: {Value: !GetAtt One.output}}
     assert "Error" not in site.aws("DeleteStack", StackName="owner")
 
 
-# These return nothing for another tenant.
+# Actions that return an empty list to another tenant.
 LISTS = {"DescribeStacks", "ListExports", "ListStacks"}
 OWN = {
     "CreateStack",
     "GetTemplateSummary",
     "ListImports",
     "ValidateTemplate",
-}  # These refer to no other tenant's data.
+}  # Actions that cannot refer to another tenant's data.
 
 
 def test_other_tenants_cannot_access_a_stack(site: OrchestrationHarness) -> None:

@@ -94,7 +94,7 @@ class Generator:
 
 
 class Model:
-    """The volumes that must still exist: their IDs by name. Each holds the start of its ID."""
+    """The IDs of the volumes that must still exist, by name. Each stores a prefix of its ID."""
 
     def __init__(self, site: OrchestrationHarness) -> None:
         self._site = site

@@ -102,7 +102,7 @@ def test_deleted_stack_has_no_preview(site: OrchestrationHarness) -> None:
 def all_that_is_read(
     site: OrchestrationHarness, caller: str, *, configs: bool = True
 ) -> dict[str, str]:
-    """Return the response to every read request about the stacks, by request."""
+    """Send every read request for all stacks as `caller`, and return the responses by request."""
     paths, responses = ["/stacks?show_nested=1"], {}
     for stack in site.stack("GET", paths[0]).body["stacks"]:
         top, by_name = f"/stacks/{stack['stack_name']}/{stack['id']}", {"StackName": stack["id"]}

@@ -1,6 +1,6 @@
 """Tests for small inputs that could crash the process or exhaust its memory.
 
-Others could store rows that cannot be read back.
+They also cover values that would produce unreadable database rows.
 """
 
 from __future__ import annotations

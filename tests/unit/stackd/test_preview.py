@@ -87,7 +87,7 @@ def test_update_matches_its_preview(tmp_path: Path, seed: int) -> None:
 def test_in_place_update_may_replace_a_dependent_resource(
     site: OrchestrationHarness, kind: str, given: dict[str, Any], name: str, attribute: str
 ) -> None:
-    """A user of the changed attribute is replaced, but a user of the ID is not."""
+    """A resource that reads the changed attribute is replaced; one that reads the ID is not."""
 
     def body(value: str) -> dict[str, Any]:
         return template_of(

@@ -240,7 +240,7 @@ def test_nested_stacks_hide_the_parent_hidden_values(site: OrchestrationHarness)
 
 
 def test_access_rules_cannot_be_bypassed_through_a_stack(site: OrchestrationHarness) -> None:
-    """A credential limited to this API gets no console or data from other services."""
+    """A credential limited to this API gets no console URL or other data from other services."""
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
     site.make(template_of({"urls": {"get_attr": ["one", "console_urls"]}}, one=server))
     size = {

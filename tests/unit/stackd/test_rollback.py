@@ -168,7 +168,7 @@ CHAIN = {f"c{n}": {"not": f"c{n - 1}"} if n else {"equals": ["a", "a"]} for n in
 def test_unusable_stored_template_fails_the_stack(
     site: OrchestrationHarness, odd: dict[str, Any], reason: str
 ) -> None:
-    """An older release or a borderline check accepted it. The stack fails or rolls back."""
+    """An older release may have accepted the template. The stack fails or rolls back."""
 
     async def store(row: Row) -> None:
         definition = {**row["definition"], "template": {**row["definition"]["template"], **odd}}

@@ -49,7 +49,7 @@ def begin(site: OrchestrationHarness, template: Any) -> None:
 def test_rollback_after_a_cancelled_update(
     site: OrchestrationHarness, is_within: bool, last: int
 ) -> None:
-    """The cancelled update's volume is in use. The replaced one stays until a success."""
+    """The cancelled update's volume stays in use. The original stays until an update succeeds."""
     site.make(version(0, is_within))
     original = volumes_of(site)
     begin(site, version(1, is_within, slow=slow_resource(50)))

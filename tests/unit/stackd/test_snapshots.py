@@ -19,7 +19,7 @@ from tests.unit.stackd.test_unavailable_services import Away
 
 
 def test_restore_returns_the_stack_to_its_snapshot(site: OrchestrationHarness) -> None:
-    """The server is rebuilt, the volume comes from its backup, and later additions go."""
+    """The server is rebuilt, the volume is restored, and resources added later are deleted."""
     properties = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
     server, disk = (
         resource("OS::Nova::Server", **properties),

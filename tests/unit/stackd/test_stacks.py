@@ -1,4 +1,4 @@
-"""Tests that create, update and delete stacks against the real services."""
+"""Tests of stack creation, update and deletion against the real services."""
 
 from __future__ import annotations
 

@@ -24,8 +24,8 @@ from tests.unit.stackd.test_rollback_restores import around
 from tests.unit.stackd.test_schemas import ids, server
 from tests.unit.stackd.test_snapshots import DISK
 
-# For types that hold data or addresses: the properties for which Heat 27 and, where it has the
-# type, CloudFormation replace the resource.
+# The properties that force a replacement, for types that hold data or addresses. They match
+# Heat 27, and also CloudFormation for the types that it has.
 REPLACING = {
     "AWS::EC2::Instance": "AvailabilityZone BlockDeviceMappings ImageId KeyName NovaSchedulerHints "
     "PrivateIpAddress",

@@ -180,7 +180,7 @@ def owner_beside(steps: int) -> str:
 
 
 def test_concurrent_snapshot_does_not_lose_the_new_owner() -> None:
-    """A node that is not the recorded owner releases the volume under its guest."""
+    """A node that is not the recorded owner would release the volume while its guest uses it."""
     steps = 0
     while (owner := owner_beside(steps)) == "user":
         steps += 1

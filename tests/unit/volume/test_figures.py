@@ -25,7 +25,7 @@ GIB_BLOCKS = (1 << 30) // BLOCK_BYTES
 
 
 def random_map(gib: int, granule: int) -> ExtentMap:
-    """Return the map of a volume fully written in random order, `granule` blocks each."""
+    """Return the map of a volume filled by writes of `granule` blocks in random order."""
     extents = ExtentMap()
     order = np.random.default_rng(1).permutation(gib * GIB_BLOCKS // granule)
     per_object = 1008 // granule

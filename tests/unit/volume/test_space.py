@@ -326,7 +326,7 @@ def test_reverted_data_is_not_visible_after_the_revert(leap_s: int) -> None:
 
 
 def test_group_snapshot_captures_one_instant() -> None:
-    """Held writers allow the snapshot and resume afterwards."""
+    """Writes wait while the disks are held for the snapshot, and resume afterwards."""
 
     async def work(store, volumes: StoreVolumes) -> None:
         del store

@@ -420,7 +420,7 @@ def test_stale_attachment_reading_collected_data_is_fenced() -> None:
 
 
 def test_reverted_blocks_are_reported_as_changed() -> None:
-    """This includes blocks unwritten before, or an incremental copy would keep them."""
+    """This includes blocks that revert to unwritten, or an incremental copy would keep them."""
 
     async def work(objects: Moody, volumes: StoreVolumes) -> None:
         del objects
